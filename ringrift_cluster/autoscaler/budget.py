@@ -49,7 +49,9 @@ class BudgetChecker:
         return ""
 
 
-def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
+def is_budget_nearly_exhausted(
+    state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals
+) -> bool:
     """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
     checker = BudgetChecker(state, policy, rented, rentals)
     return bool(checker.describe_exceeded_budget(checker.committed_hourly_cents))

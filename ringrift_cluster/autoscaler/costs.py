@@ -55,12 +55,12 @@ def compute_rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
     return RentalCosts(hourly_cents, sum_cents_in_period(DAY_MS), sum_cents_in_period(MONTH_MS))
 
 
-def join_timeout_ms(policy: Autoscaling) -> int:
+def get_node_join_timeout_ms(policy: Autoscaling) -> int:
     """Return the time that the node of a new machine is given to join the cluster."""
     return max(MIN_JOIN_TIMEOUT_MS, policy.idle_ms)
 
 
-class ProviderReport(Struct, frozen=True):
+class ProviderMachineListing(Struct, frozen=True):
     """The provider's information about this cluster's machines, from one poll."""
 
     #: Number of instances that the provider lists under each machine name.
@@ -75,7 +75,7 @@ class ProviderReport(Struct, frozen=True):
 
 
 def update_rentals(
-    previous: Rentals, state: State, policy: Autoscaling, cluster_id: str, report: ProviderReport
+    previous: Rentals, state: State, policy: Autoscaling, cluster_id: str, report: ProviderMachineListing
 ) -> Rentals:
     """Return the `rentals` setting, updated from the current state and the provider's report."""
     now_ms, inventory = state.now_ms, state.machines()
@@ -90,17 +90,19 @@ def update_rentals(
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:
-            new = _update_rental_outside_inventory(name, old, now_ms, prefixes, report)
+            new = _update_rental_of_untracked_machine(name, old, now_ms, prefixes, report)
         elif machine.rented is not None:
             old = old or Rental(machine.rented.type, machine.rented.cents, machine.rented.since_ms or now_ms)
             if name not in previous.machines and old.type in report.pilot_types:
                 old = replace(old, queued_ms=old.billed_ms)
-            new = _update_rental_in_inventory(name, old, machine, machine.rented, state, policy, report)
+            new = _update_rental_of_tracked_machine(name, old, machine, machine.rented, state, policy, report)
         else:
             new = None  # An operator has marked the machine as not rented.
         if old is not None and not old.gone:
             has_ended = new is None or new.gone
-            has_new_price = new is not None and _get_charged_cents(new) != _get_charged_cents(old)
+            has_new_price = new is not None and _get_current_hourly_cost_cents(new) != _get_current_hourly_cost_cents(
+                old
+            )
             if has_ended or has_new_price:
                 _accrue_machine_cost(hours, old, now_ms)
                 if new is not None:
@@ -117,8 +119,8 @@ def update_rentals(
     return Rentals(machines, dict(sorted(hours.items())), failures, previous.types)
 
 
-def _update_rental_outside_inventory(
-    name: str, old: Rental | None, now_ms: int, prefixes: tuple[str, ...], report: ProviderReport
+def _update_rental_of_untracked_machine(
+    name: str, old: Rental | None, now_ms: int, prefixes: tuple[str, ...], report: ProviderMachineListing
 ) -> Rental | None:
     """Return the rental record of a machine that is not in the inventory, or None if no record is needed."""
     if old is None:
@@ -131,19 +133,25 @@ def _update_rental_outside_inventory(
     return None if name in report.gone else old
 
 
-def _look_up_hourly_price(machine_type: str, report: ProviderReport) -> int:
+def _look_up_hourly_price(machine_type: str, report: ProviderMachineListing) -> int:
     """Return the current hourly price of a machine type, or the highest price if the type is unknown."""
     if not machine_type:
         return max(report.prices.values(), default=0)
     return report.prices.get(machine_type, 0)
 
 
-def _update_rental_in_inventory(
-    name: str, old: Rental, machine: Machine, rented: Rented, state: State, policy: Autoscaling, report: ProviderReport
+def _update_rental_of_tracked_machine(
+    name: str,
+    old: Rental,
+    machine: Machine,
+    rented: Rented,
+    state: State,
+    policy: Autoscaling,
+    report: ProviderMachineListing,
 ) -> Rental:
     """Return the updated rental record of a machine that is in the inventory, running or being terminated."""
     if old.queued_ms or old.type in report.pilot_types:
-        old = _update_pilot(name, old, state, report)
+        old = _record_batch_job_start_or_requeue(name, old, state, report)
     gone = name in report.gone
     join_status = old.node
     peer = state.peers.get(name)
@@ -152,7 +160,7 @@ def _update_rental_in_inventory(
         join_status = "joined"
     elif join_status == "awaited" and not rented.ending:
         waited_ms = state.now_ms - (old.started_ms or rented.since_ms)
-        has_timed_out = not old.is_queued and waited_ms >= join_timeout_ms(policy)
+        has_timed_out = not old.is_queued and waited_ms >= get_node_join_timeout_ms(policy)
         has_vanished_after_creation = gone and bool(machine.provider_id)
         if has_timed_out or has_vanished_after_creation:
             join_status = "failed"
@@ -164,7 +172,7 @@ def _update_rental_in_inventory(
     return replace(old, cents=max(old.cents, price), node=join_status, ending_ms=ending_ms, gone=gone)
 
 
-def _update_pilot(name: str, old: Rental, state: State, report: ProviderReport) -> Rental:
+def _record_batch_job_start_or_requeue(name: str, old: Rental, state: State, report: ProviderMachineListing) -> Rental:
     """Record that a pilot has started or has been requeued. A live node proves that its pilot is running."""
     is_alive = is_node_alive(state, name)
     if name in report.queued and not is_alive:
@@ -177,7 +185,7 @@ def _update_pilot(name: str, old: Rental, state: State, report: ProviderReport) 
     return old
 
 
-def _get_charged_cents(rental: Rental) -> int:
+def _get_current_hourly_cost_cents(rental: Rental) -> int:
     """Return the hourly price that a machine currently incurs."""
     return 0 if rental.is_queued else rental.cents
 
@@ -225,7 +233,7 @@ def count_launches_allowed_before_first_join(
 
 def _accrue_machine_cost(hours: Counter[int], rental: Rental, now_ms: int) -> None:
     """Add a machine's cost since it was last billed to the hourly totals in `hours`."""
-    if not _get_charged_cents(rental):
+    if not _get_current_hourly_cost_cents(rental):
         return
     start_ms = max(rental.billed_ms, now_ms - MONTH_MS)
     for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1):

@@ -114,10 +114,10 @@ class SelfplayDemand:
         if not policy.fill_budget:
             return
         self._max_jobs_per_gpu = cache(build_max_jobs_per_gpu_function(state))
-        self._add_demand_of_configs()
+        self._add_demand_per_game_config()
         for node in nodes:
             self.add_node(node)
-        self._drop_needs_with_idle_machines(rented)
+        self._drop_demand_if_machines_are_idle(rented)
 
     def count_jobs_fitting_node(self, node: Peer, needs: Needs) -> int:
         """Return the number of self-play jobs with these needs that a node runs at once."""
@@ -131,7 +131,7 @@ class SelfplayDemand:
                 del self.jobs[needs]
                 self.limits.append("more nodes would put self-play ahead of training (selfplay.ahead_games)")
 
-    def _add_demand_of_configs(self) -> None:
+    def _add_demand_per_game_config(self) -> None:
         state = self._state
         configs = {key: config for key, config in state.configs().items() if config.enabled and config.selfplay.stock}
         if not state.controller(SELFPLAY_CONTROLLER).enabled:
@@ -154,7 +154,7 @@ class SelfplayDemand:
                 self.demands.append(WaitingDemand(program, needs, 0))
         self.limits += reasons[:MAX_LISTED_CONFIGS]
 
-    def _drop_needs_with_idle_machines(self, rented: Collection[str]) -> None:
+    def _drop_demand_if_machines_are_idle(self, rented: Collection[str]) -> None:
         """Stop filling while a rented machine gets no self-play. More machines would be idle too."""
         state = self._state
         for name in rented:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import join_timeout_ms
+from ringrift_cluster.autoscaler.costs import get_node_join_timeout_ms
 from ringrift_cluster.autoscaler.instances import (
     DrainNodeStep,
     ProviderCall,
@@ -91,12 +91,12 @@ class ScalingPlanExecutor:
         #: Machine types that failed to launch, with the time until which each is skipped and the error.
         self._launch_failures: dict[str, tuple[float, str]] = {}
 
-    def list_unavailable_types(self) -> dict[str, str]:
+    def get_unavailable_machine_types(self) -> dict[str, str]:
         """Return the error of each machine type that is skipped because it has recently failed to launch."""
         now_s = self._monotonic_s()
         return {name: error for name, (until_s, error) in self._launch_failures.items() if until_s > now_s}
 
-    def forget_calls_of_removed_machines(self, plan: ScalingPlan) -> None:
+    def prune_finished_provider_calls(self, plan: ScalingPlan) -> None:
         """Forget the finished provider calls for machines that are no longer in the inventory."""
         self.calls = {name: call for name, call in self.calls.items() if name in plan.rented or call.ended_ms is None}
 
@@ -155,7 +155,7 @@ class ScalingPlanExecutor:
             case TerminateMachineStep(machines):
                 self._start_provider_call(name, "destroy", lambda: self._terminate_machines(provider, machines))
             case RemoveFromInventoryStep():
-                await self._remove_machine(name, machine)
+                await self._remove_machine_from_inventory(name, machine)
             case StopManagingMachineStep():
                 log.warning("event=machine_disowned machine=%s id=%s", name, machine.provider_id)
                 await self._writer.replace_inventory_entry(name, None, machine)
@@ -200,7 +200,7 @@ class ScalingPlanExecutor:
         for machine in machines:
             await provider.destroy(machine)
 
-    async def _remove_machine(self, name: str, machine: Machine) -> None:
+    async def _remove_machine_from_inventory(self, name: str, machine: Machine) -> None:
         """Remove a machine from the inventory because it was terminated, reclaimed or never created."""
         was_terminated = bool(_get_rental_terms(machine).ending)
         has_node = (await self._replica.read(lambda state: name in state.peers)).value
@@ -215,7 +215,7 @@ class ScalingPlanExecutor:
     async def _create_join_token(self, name: str, policy: Autoscaling, offer: MachineOffer) -> str:
         """Create a machine's join token and return its secret."""
         secret = generate_secret()
-        if offer.is_pilot:
+        if offer.is_batch_queue_job:
             # A pilot can wait for days, and joins again after a requeue. Its token is revoked when the pilot is gone.
             pilot_token = CreateEphemeralJoinToken(PILOT_TOKEN_PREFIX + name, hash_secret(secret), uses=1)
             await self._writer.propose_command(pilot_token)
@@ -224,7 +224,7 @@ class ScalingPlanExecutor:
             name=f"{name}-{self._fresh_name()}",
             scope=Scope.JOIN,
             sha256=hash_secret(secret),
-            expires_in_ms=join_timeout_ms(policy),
+            expires_in_ms=get_node_join_timeout_ms(policy),
             uses=1,
         )
         await self._writer.propose_command(token)

@@ -54,7 +54,7 @@ class ProviderCall(Struct, frozen=True):
     created_nothing: bool = False
 
 
-class AbsenceRecord(Struct, frozen=True):
+class MissingMachineRecord(Struct, frozen=True):
     """The number of consecutive listings without a machine, and the request times of the first and the last."""
 
     lists: int
@@ -123,18 +123,18 @@ def group_instances_by_machine_name(
     return {name: tuple(instances.values()) for name, instances in by_name.items() if name}
 
 
-def record_absences(
-    previous: Mapping[str, AbsenceRecord], names: Iterable[str], requested_at_ms: int
-) -> dict[str, AbsenceRecord]:
+def update_missing_machine_records(
+    previous: Mapping[str, MissingMachineRecord], names: Iterable[str], requested_at_ms: int
+) -> dict[str, MissingMachineRecord]:
     """Return the absence records of the named machines, counting one more listing."""
     absences = {}
     for name in names:
-        old = previous.get(name) or AbsenceRecord(0, requested_at_ms, requested_at_ms)
-        absences[name] = AbsenceRecord(old.lists + 1, old.first_ms, requested_at_ms)
+        old = previous.get(name) or MissingMachineRecord(0, requested_at_ms, requested_at_ms)
+        absences[name] = MissingMachineRecord(old.lists + 1, old.first_ms, requested_at_ms)
     return absences
 
 
-def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms: int) -> bool:
+def may_machine_still_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms: int) -> bool:
     """Check whether a `create` call by this leader or its predecessor may still be running for a machine."""
     if call is not None:
         return call.verb == "create" and call.ended_ms is None
@@ -143,7 +143,7 @@ def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms:
     return now_ms < machine.rented.since_ms + PROVIDER_CALL_TIMEOUT_MS
 
 
-def is_machine_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
+def is_machine_gone(missing: MissingMachineRecord, call: ProviderCall | None, late_ms: int) -> bool:
     """Check whether a machine that is missing from the provider's listings can be considered gone."""
     if call is not None and call.created_nothing:
         return True
@@ -169,7 +169,7 @@ def choose_next_machine_step(
     """
     if call is not None and call.ended_ms is None:
         return None
-    release_step = _choose_release_step(state, name, instances, gone=gone)
+    release_step = _choose_node_departure_step(state, name, instances, gone=gone)
     if release_step:
         return release_step
     is_ending = machine.rented is not None and bool(machine.rented.ending)
@@ -195,7 +195,7 @@ def choose_next_machine_step(
     return None
 
 
-def _choose_release_step(
+def _choose_node_departure_step(
     state: State, name: str, instances: Sequence[ProviderInstance], *, gone: bool
 ) -> RecordNodeDepartureStep | None:
     """Return a step that releases an unreachable ephemeral node if the provider proves that its pilot has stopped."""
@@ -206,12 +206,12 @@ def _choose_release_step(
         return None
     if gone:
         return RecordNodeDepartureStep(peer.incarnation, "its pilot has ended")
-    if is_queued(instances):
+    if is_machine_queued_at_provider(instances):
         return RecordNodeDepartureStep(peer.incarnation, "its pilot was requeued")
     return None
 
 
-def is_queued(instances: Sequence[ProviderInstance]) -> bool:
+def is_machine_queued_at_provider(instances: Sequence[ProviderInstance]) -> bool:
     """Check whether a machine is listed and none of its entries is running."""
     return bool(instances) and all(instance.queued for instance in instances)
 
@@ -281,12 +281,16 @@ def iter_inventory_mismatch_warnings(
     rented: Mapping[str, Rented],
     present: Mapping[str, tuple[ProviderInstance, ...]],
     unknown: Iterable[str],
-    hidden: Mapping[str, AbsenceRecord],
+    hidden: Mapping[str, MissingMachineRecord],
     late_ms: int,
     rentals: Rentals,
 ) -> Iterator[str]:
     """Yield the number of queued pilots, and warnings about differences between the list and the inventory."""
-    queued = [duplicates[0] for name, duplicates in present.items() if name in rented and is_queued(duplicates)]
+    queued = [
+        duplicates[0]
+        for name, duplicates in present.items()
+        if name in rented and is_machine_queued_at_provider(duplicates)
+    ]
     if queued:
         reasons = ", ".join(sorted({instance.reason for instance in queued if instance.reason}))
         detail = f" ({reasons})" if reasons else ""

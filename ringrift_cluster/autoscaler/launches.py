@@ -103,7 +103,7 @@ def add_starting_machines_to_capacity(
     return unneeded
 
 
-def choose_launches(
+def choose_machines_to_launch(
     state: State,
     policy: Autoscaling,
     offers: Sequence[MachineOffer],
@@ -258,7 +258,7 @@ class _LaunchPlanner:
                 self._state, offer.build_hypothetical_idle_node(), work_type, needs
             ):
                 continue
-            if self._select_allowed_demands(offer, demands):
+            if self._filter_demands_allowed_on_offer(offer, demands):
                 offers.append(offer)
             else:
                 has_suspended_type = True
@@ -267,10 +267,12 @@ class _LaunchPlanner:
             self.reasons.append(f"the provider has no {other}machine type that runs {work_type}")
         if any(not offer.facts.gpus for offer in offers):
             # Pilots are often free, so the price does not keep CPU work from occupying a shared cluster's GPUs.
-            offers = [offer for offer in offers if not (offer.is_pilot and offer.facts.gpus)]
+            offers = [offer for offer in offers if not (offer.is_batch_queue_job and offer.facts.gpus)]
         return sorted(offers, key=lambda offer: (offer.cents, len(offer.facts.gpus), offer.type))
 
-    def _select_allowed_demands(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> list[WaitingDemand]:
+    def _filter_demands_allowed_on_offer(
+        self, offer: MachineOffer, demands: Sequence[WaitingDemand]
+    ) -> list[WaitingDemand]:
         """Return the demands for whose programs a type is still launched."""
         return [
             demand
@@ -281,7 +283,7 @@ class _LaunchPlanner:
     def _iter_offers_within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
         for offer in offers:
-            if offer.is_pilot and not self._state.cluster.supports(PILOTS):
+            if offer.is_batch_queue_job and not self._state.cluster.supports(PILOTS):
                 self.reasons.append(f"{offer.type} pilots require feature level {PILOTS}")
             elif 0 < offer.max_running <= self._existing[offer.type]:
                 self.reasons.append(f"{offer.type} is at its limit (max_running is {offer.max_running})")
@@ -299,7 +301,7 @@ class _LaunchPlanner:
         record, starting = self._records.get(offer.type), self._starting[offer.type]
         if not any(
             may_launch_another_unproven_machine(self._state, offer.type, record, self._trials, starting, demand)
-            for demand in self._select_allowed_demands(offer, demands)
+            for demand in self._filter_demands_allowed_on_offer(offer, demands)
         ):
             self.reasons.append(f"no more {offer.type} machines are launched until the latest ones have run a job")
             return False

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import DAY_MS
 from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
-from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_hypothetical_node_of_size, extract_machine_size
 from ringrift_cluster.autoscaler.trials import RentedMachineAssessment, identify_program_of_job, list_unproven_machines
 from statemachine.nodes.rental_use import iter_jobs_proving_node_works
 from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, programs_failing_on_machine_type, reset_machine_type_record
@@ -29,7 +29,7 @@ FAILURE_EXPIRY_MS = DAY_MS
 MAX_EXAMINED_JOBS = 16
 
 
-def update_type_records(
+def update_machine_type_records(
     state: State,
     previous: Mapping[str, MachineTypeRecord],
     offers: Sequence[MachineOffer],
@@ -39,7 +39,7 @@ def update_type_records(
     """Return the records with the latest evidence. A type that the provider does not list now keeps its record."""
     records = {name: replace(record, blocked="") for name, record in previous.items()}
     for offer in offers:
-        offered = get_machine_size_from_facts(offer.facts)
+        offered = extract_machine_size(offer.facts)
         record = records.get(offer.type, MachineTypeRecord(offered))
         if record.offered != offered:
             record = replace(reset_machine_type_record(record), offered=offered)
@@ -48,11 +48,13 @@ def update_type_records(
             record = _add_assessment_to_type_record(record, name, trial, state.now_ms)
         record = replace(
             record,
-            failures=_select_current_failures(state, record.failures, machines),
+            failures=_drop_expired_or_refuted_failures(state, record.failures, machines),
             released=tuple(name for name in record.released if name in state.machines()),
         )
         if record != MachineTypeRecord(offered) or offer.type in records:
-            records[offer.type] = replace(record, blocked=_find_blocked_work(state, offer, record, demands))
+            records[offer.type] = replace(
+                record, blocked=_find_work_too_big_for_machine_type(state, offer, record, demands)
+            )
     return records
 
 
@@ -82,7 +84,7 @@ def _add_assessment_to_type_record(
     return replace(record, reports=tuple(latest))
 
 
-def _select_current_failures(
+def _drop_expired_or_refuted_failures(
     state: State, failures: Sequence[MachineFailure], machines: Mapping[str, RentedMachineAssessment]
 ) -> tuple[MachineFailure, ...]:
     """Return the latest failures of each program, except those that have expired or that another machine refutes.
@@ -110,7 +112,7 @@ def _select_current_failures(
     return tuple(reversed(current))
 
 
-def _find_blocked_work(
+def _find_work_too_big_for_machine_type(
     state: State, offer: MachineOffer, record: MachineTypeRecord, demands: Sequence[WaitingDemand]
 ) -> str:
     """Return a work type that no live node can run, and for which the type is offered but has proved too small."""
@@ -140,7 +142,7 @@ def cap_offer_at_reported_resources(offer: MachineOffer, record: MachineTypeReco
         gpu_memory_bytes=min(offered.gpu_memory_bytes, max(size.gpu_memory_bytes for size in sizes)),
         labels=tuple(label for label in offered.labels if any(label in size.labels for size in sizes)),
     )
-    return replace(offer, facts=build_node_of_size(size).facts)
+    return replace(offer, facts=build_hypothetical_node_of_size(size).facts)
 
 
 def is_type_suspended_for_program(record: MachineTypeRecord | None, program: JobProgramIdentity) -> bool:
@@ -161,7 +163,7 @@ def may_launch_another_unproven_machine(
     reports = record.reports if record is not None else ()
     has_failed = record is not None and any(failure.program == str(demand.program) for failure in record.failures)
     was_too_small = bool(reports) and not can_idle_node_run_work(
-        state, build_node_of_size(reports[-1].size), demand.work_type, demand.needs
+        state, build_hypothetical_node_of_size(reports[-1].size), demand.work_type, demand.needs
     )
     if has_failed or was_too_small:
         # The machine that failed or was too small has used one of the trials.

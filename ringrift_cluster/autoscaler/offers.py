@@ -26,7 +26,7 @@ class MachineOffer(Struct, frozen=True):
     price_per_hour: str = ""
 
     @property
-    def is_pilot(self) -> bool:
+    def is_batch_queue_job(self) -> bool:
         return self.max_queued > 0
 
     def build_hypothetical_idle_node(self) -> Peer:
@@ -38,7 +38,7 @@ def _build_idle_node(facts: PeerFacts) -> Peer:
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
-def get_machine_size_from_facts(facts: PeerFacts) -> MachineSize:
+def extract_machine_size(facts: PeerFacts) -> MachineSize:
     """Return the resources of a node or an offer that decide which work it can run."""
     gpu_memory = [gpu.memory_bytes for gpu in facts.gpus if not gpu.fault]
     return MachineSize(
@@ -51,7 +51,7 @@ def get_machine_size_from_facts(facts: PeerFacts) -> MachineSize:
     )
 
 
-def build_node_of_size(size: MachineSize) -> Peer:
+def build_hypothetical_node_of_size(size: MachineSize) -> Peer:
     """Return a hypothetical idle, healthy node with these resources."""
     gpus = tuple(Gpu(uuid=f"gpu{n}", memory_bytes=size.gpu_memory_bytes) for n in range(size.gpus))
     return _build_idle_node(

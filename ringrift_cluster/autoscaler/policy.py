@@ -20,7 +20,7 @@ from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.autoscaler.launches import (
     NodeCapacityForecast,
     add_starting_machines_to_capacity,
-    choose_launches,
+    choose_machines_to_launch,
 )
 from ringrift_cluster.autoscaler.machine_types import cap_offer_at_reported_resources
 from ringrift_cluster.autoscaler.offers import MachineOffer
@@ -32,7 +32,7 @@ from statemachine.settings import Autoscaling, Rentals, Rented
 from statemachine.state import State
 
 
-class ScalingMemory(Struct, frozen=True):
+class InMemoryScalingState(Struct, frozen=True):
     """Scaling information that the leader keeps in memory, in addition to the cluster state."""
 
     #: Time since which each machine has been idle.
@@ -68,12 +68,12 @@ class ScalingDecision(Struct, frozen=True):
 
 
 def decide_scaling(
-    state: State, policy: Autoscaling, offers: Sequence[MachineOffer], memory: ScalingMemory
+    state: State, policy: Autoscaling, offers: Sequence[MachineOffer], memory: InMemoryScalingState
 ) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     offers = [cap_offer_at_reported_resources(offer, memory.rentals.types.get(offer.type)) for offer in offers]
-    nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
+    nodes = [peer for peer in state.peers.values() if _does_node_count_as_capacity(peer)]
     expected = find_machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
     starting = {name: rental for name, rental in own.items() if name in expected and not rental.ending}
@@ -94,18 +94,18 @@ def decide_scaling(
     to_launch: tuple[MachineOffer, ...] = ()
     reason = "the cluster is paused"
     if not state.cluster.paused:
-        to_launch, reason = choose_launches(
+        to_launch, reason = choose_machines_to_launch(
             state, policy, offers, capacity, rented, starting, memory.rentals, memory.trials
         )
         if not to_launch and not to_terminate:
-            to_terminate = _choose_idle_machine(state, policy, rented, expected, nodes, memory)
+            to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
         reason = next(iter(to_terminate.values()), reason)
     return ScalingDecision(
         to_launch, to_terminate, len(nodes), len(starting), capacity.items, reason, unneeded_since_ms=unneeded_since_ms
     )
 
 
-def _counts_as_capacity(peer: Peer) -> bool:
+def _does_node_count_as_capacity(peer: Peer) -> bool:
     """Check whether a node counts as capacity.
 
     A node that is only briefly unreachable still counts; otherwise a network fault would launch machines.
@@ -116,7 +116,7 @@ def _counts_as_capacity(peer: Peer) -> bool:
 
 
 def _find_failed_or_unaffordable_machines(
-    state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
+    state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: InMemoryScalingState
 ) -> Iterator[tuple[str, str]]:
     """Yield (machine, reason) for machines that did not join in time, are unfit, or exceed the budgets."""
     records = memory.rentals.machines
@@ -145,13 +145,13 @@ def _find_failed_or_unaffordable_machines(
             yield name, f"{budget_message}, and the remaining budget does not cover all machines for another hour"
 
 
-def _choose_idle_machine(
+def _choose_idle_machine_to_terminate(
     state: State,
     policy: Autoscaling,
     rented: Mapping[str, Rented],
     expected: Collection[str],
     nodes: Sequence[Peer],
-    memory: ScalingMemory,
+    memory: InMemoryScalingState,
 ) -> dict[str, str]:
     """Return the longest-idle machine that may be terminated, as {name: reason}, or an empty dictionary."""
     if state.now_ms - memory.ended_at_ms < policy.down_pause_ms:

@@ -147,12 +147,12 @@ class Provider:
         if output_type is None:
             return None
         try:
-            return decode_output(out, output_type)
+            return decode_provider_json_output(out, output_type)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ProviderFailed(f"`{verb}` printed invalid output: {decoder_errors.explain(error)}") from error
 
 
-def decode_output(out: bytes, output_type: Any) -> Any:
+def decode_provider_json_output(out: bytes, output_type: Any) -> Any:
     """Decode the JSON in a command's output, skipping any log lines before it. Raises MsgspecError."""
     lines = out.splitlines(keepends=True)
     for index, line in enumerate(lines):

@@ -12,15 +12,15 @@ from ringrift_cluster.autoscaler import costs as rentals
 from ringrift_cluster.autoscaler import policy as scaling_policy
 from ringrift_cluster.autoscaler.demand import SelfplayDemand, group_pending_items_into_demands
 from ringrift_cluster.autoscaler.instances import (
-    AbsenceRecord,
+    MissingMachineRecord,
     ProviderCall,
     ProviderInstance,
     RemoveFromInventoryStep,
     Step,
 )
-from ringrift_cluster.autoscaler.machine_types import update_type_records
+from ringrift_cluster.autoscaler.machine_types import update_machine_type_records
 from ringrift_cluster.autoscaler.offers import MachineOffer
-from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
+from ringrift_cluster.autoscaler.policy import InMemoryScalingState, ScalingDecision
 from ringrift_cluster.autoscaler.trials import assess_machines
 from statemachine.nodes.rentals import machine_name_prefix, machine_name_prefixes_before_restore, untracked_machines
 from statemachine.schema.peers import PeerStatus
@@ -39,15 +39,15 @@ class LeaderScalingState(Struct, frozen=True):
     rentals: Rentals = Rentals()
     #: Absence records of the machines that the provider does not list. `missing` has the machines that may be gone, and
     #: `hidden` has those whose nodes are still up.
-    missing: Mapping[str, AbsenceRecord] = {}
-    hidden: Mapping[str, AbsenceRecord] = {}
+    missing: Mapping[str, MissingMachineRecord] = {}
+    hidden: Mapping[str, MissingMachineRecord] = {}
     #: Time since which each machine has been idle.
     idle_since_ms: Mapping[str, int] = {}
     #: Time since which there has been no work for each queued pilot.
     unneeded_since_ms: Mapping[str, int] = {}
 
 
-class ProviderView(Struct, frozen=True):
+class ProviderStateSnapshot(Struct, frozen=True):
     """The provider's latest responses, and the status of this leader's calls to the provider."""
 
     cluster_id: str
@@ -85,7 +85,7 @@ class ScalingPlan(Struct, frozen=True):
 
 
 def build_scaling_plan(
-    state: State, policy: Autoscaling, leader_state: LeaderScalingState, view: ProviderView
+    state: State, policy: Autoscaling, leader_state: LeaderScalingState, view: ProviderStateSnapshot
 ) -> ScalingPlan:
     """Compute the actions of one round, and the leader's in-memory state for the next round."""
     machines = state.machines()
@@ -94,7 +94,7 @@ def build_scaling_plan(
     present = instances.group_instances_by_machine_name(view.listed or (), rented)
     pilots = {name for name, rental in leader_state.rentals.machines.items() if rental.queued_ms}
     pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
-    queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
+    queued = {name for name in pilots if instances.is_machine_queued_at_provider(present.get(name, ()))}
     earlier_prefixes = machine_name_prefixes_before_restore(state, view.cluster_id)
     prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
 
@@ -106,10 +106,12 @@ def build_scaling_plan(
         lost = {
             name
             for name in unlisted - alive
-            if not instances.may_be_launching(rented.get(name), view.calls.get(name), view.requested_at_ms)
+            if not instances.may_machine_still_be_launching(
+                rented.get(name), view.calls.get(name), view.requested_at_ms
+            )
         }
-        missing = instances.record_absences(missing, lost, view.requested_at_ms)
-        hidden = instances.record_absences(hidden, alive, view.requested_at_ms)
+        missing = instances.update_missing_machine_records(missing, lost, view.requested_at_ms)
+        hidden = instances.update_missing_machine_records(hidden, alive, view.requested_at_ms)
         for name in lost:
             # Unlike a cloud, a batch scheduler lists every job from the moment at which it has accepted the job.
             is_accepted_pilot = name in pilots and name in rented and bool(rented[name].provider_id)
@@ -117,7 +119,7 @@ def build_scaling_plan(
             if instances.is_machine_gone(missing[name], view.calls.get(name), late_ms):
                 gone.add(name)
 
-    is_short_of_money = budget.is_short_of_money(state, policy, rental_terms, leader_state.rentals)
+    is_budget_nearly_exhausted = budget.is_budget_nearly_exhausted(state, policy, rental_terms, leader_state.rentals)
     is_over_budget = budget.is_over_budget(state, policy, rental_terms, leader_state.rentals)
     steps = {}
     for name, machine in rented.items():
@@ -130,7 +132,7 @@ def build_scaling_plan(
             view.calls.get(name),
             gone=name in gone,
             late_ms=policy.late_ms,
-            hurry=is_short_of_money,
+            hurry=is_budget_nearly_exhausted,
             over_budget=is_over_budget,
         )
         is_listed_by_name = any(instance.name == name for instance in listed_instances)
@@ -141,17 +143,17 @@ def build_scaling_plan(
 
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveFromInventoryStep)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
-    report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
+    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued)
     new_rentals = rentals.update_rentals(leader_state.rentals, state, policy, view.cluster_id, report)
     demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}
     trials = assess_machines(state, policy, view.all_offers, demands, own_terms, leader_state.rentals, new_rentals)
-    type_records = update_type_records(state, new_rentals.types, view.all_offers, trials, demands)
+    type_records = update_machine_type_records(state, new_rentals.types, view.all_offers, trials, demands)
     new_rentals = replace(new_rentals, types=type_records)
     idle_since_ms = scaling_policy.compute_idle_start_times(
         state, leader_state.idle_since_ms, rental_terms, new_rentals
     )
-    memory = ScalingMemory(
+    memory = InMemoryScalingState(
         idle_since_ms, view.ended_at_ms, new_rentals, leader_state.unneeded_since_ms, queued, trials, earlier_prefixes
     )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)

@@ -21,7 +21,12 @@ from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
-from ringrift_cluster.autoscaler.reconcile import LeaderScalingState, ProviderView, ScalingPlan, build_scaling_plan
+from ringrift_cluster.autoscaler.reconcile import (
+    LeaderScalingState,
+    ProviderStateSnapshot,
+    ScalingPlan,
+    build_scaling_plan,
+)
 from ringrift_cluster.autoscaler.state_writer import ScalingStateWriter
 from ringrift_cluster.supervise import TaskReport
 from statemachine.alarms.rented_machines import describe_unsuitable_machine_types
@@ -124,7 +129,7 @@ class Autoscaler:
         failure: ProviderFailed | None = None
         listed: list[ProviderInstance] | None = None
         if provider is not None:
-            failure = await self._refresh_offers(provider, setting.provider)
+            failure = await self._refresh_stale_machine_offers(provider, setting.provider)
         listed_at_ms = self._replica.status().clock_ms
         policy = self._access.apply_policy_overrides(setting)
         if provider is not None and policy.enabled:
@@ -166,11 +171,11 @@ class Autoscaler:
             rentals = replace(state.rentals, types=leader_state.rentals.types)
             leader_state = replace(leader_state, rentals=rentals)
 
-        unavailable_types = executor.list_unavailable_types()
+        unavailable_types = executor.get_unavailable_machine_types()
         pilot_types = set()
         if state.cluster.supports(PILOTS):
-            pilot_types = {offer.type for offer in self._offers if offer.is_pilot}
-        view = ProviderView(
+            pilot_types = {offer.type for offer in self._offers if offer.is_batch_queue_job}
+        view = ProviderStateSnapshot(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if offer.type not in unavailable_types],
             prices={offer.type: offer.cents for offer in self._offers},
@@ -184,10 +189,12 @@ class Autoscaler:
         plan = build_scaling_plan(state, policy, leader_state, view)
         self._rentals_update = _compute_rentals_update(state, plan.leader_state.rentals)
         self._leader_state = plan.leader_state
-        executor.forget_calls_of_removed_machines(plan)
+        executor.prune_finished_provider_calls(plan)
         return plan
 
-    async def _refresh_offers(self, provider: Provider, command: tuple[str, ...]) -> ProviderFailed | None:
+    async def _refresh_stale_machine_offers(
+        self, provider: Provider, command: tuple[str, ...]
+    ) -> ProviderFailed | None:
         """Refresh the cached machine types if they are stale. Return the error if the provider call fails."""
         now = self._monotonic_s()
         if command == self._offers_command and now - self._offers_at_s <= TYPES_CACHE_S:
@@ -209,7 +216,7 @@ class Autoscaler:
         yield _describe_decision(policy, plan.decision)
         if plan.rented and not policy.enabled:
             yield f"rented machines keep running until autoscaling is enabled (machines: {len(plan.rented)})"
-        for machine_type, error in self._executor.list_unavailable_types().items():
+        for machine_type, error in self._executor.get_unavailable_machine_types().items():
             yield f"machine type {machine_type} is temporarily unavailable: {error}"
         yield from describe_unsuitable_machine_types(plan.leader_state.rentals).values()
         yield from plan.warnings

@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import join_timeout_ms
+from ringrift_cluster.autoscaler.costs import get_node_join_timeout_ms
 from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
-from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_hypothetical_node_of_size, extract_machine_size
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.nodes.rental_use import (
     iter_jobs_proving_node_works,
@@ -91,11 +91,11 @@ def assess_machines(
         # A drained node and the nodes of a paused cluster are not expected to run anything.
         is_excused = state.cluster.paused or is_draining
         machine = _RentedMachineAssessor(state, name, terms, rental, offered_demands.get(terms.type, []))
-        verdict = None if is_excused else machine.judge_if_unfit(join_timeout_ms(policy))
+        verdict = None if is_excused else machine.find_unfit_verdict(get_node_join_timeout_ms(policy))
         if machine.has_worked or verdict or not (machine.is_ending or is_draining):
-            size = get_machine_size_from_facts(peer.facts) if peer is not None else None
+            size = extract_machine_size(peer.facts) if peer is not None else None
             trials[name] = RentedMachineAssessment(
-                terms.type, terms.since_ms, size, machine.has_worked, machine.shows_warning_signs(), verdict
+                terms.type, terms.since_ms, size, machine.has_worked, machine.is_suspected_unfit(), verdict
             )
     return trials
 
@@ -129,12 +129,12 @@ class _RentedMachineAssessor:
         )
         self.is_ending = bool(rental.ending_ms or rental.gone)
 
-    def shows_warning_signs(self) -> bool:
+    def is_suspected_unfit(self) -> bool:
         return not self.has_worked and (
             self._has_wasted_job or self._has_ready_timeout_passed() or any(self._iter_placement_obstacles())
         )
 
-    def judge_if_unfit(self, timeout_ms: int) -> UnfitMachineVerdict | None:
+    def find_unfit_verdict(self, timeout_ms: int) -> UnfitMachineVerdict | None:
         """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
         ends_unused = self.is_ending and not self.has_worked
         is_overdue = self._unused_ms >= timeout_ms
@@ -149,21 +149,21 @@ class _RentedMachineAssessor:
             if ends_unused or (has_failed_for_long and len(failed_jobs) >= MIN_FAILED_JOBS):
                 cause = failed_jobs[0].error or failed_jobs[0].reason
                 reason = f"its jobs failed or did not start for {failing_ms // 60_000} min, most recently with: {cause}"
-                return self._build_verdict(reason, failing_programs)
+                return self._build_unfit_verdict(reason, failing_programs)
         if self._live_jobs:
             return None
         obstacles = list(self._iter_placement_obstacles())
         if obstacles:
-            programs = self._select_programs_that_fit([demand for demand, _ in obstacles])
+            programs = self._select_programs_fitting_machine([demand for demand, _ in obstacles])
             if failing_programs and not programs:
                 # A verdict about the size alone would hide the failing jobs, and the type would be launched for them
                 # again.
                 return None
             _, first_reason = obstacles[0]
-            return self._build_verdict(first_reason, programs)
+            return self._build_unfit_verdict(first_reason, programs)
         if ends_unused and self._demands:
-            return self._build_verdict(
-                "it ended before it had run a job", self._select_programs_that_fit(self._demands)
+            return self._build_unfit_verdict(
+                "it ended before it had run a job", self._select_programs_fitting_machine(self._demands)
             )
         return None
 
@@ -195,11 +195,11 @@ class _RentedMachineAssessor:
             ):
                 yield demand, obstacle.detail
 
-    def _select_programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:
+    def _select_programs_fitting_machine(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:
         """Return the programs of the demands for which the machine is large enough."""
         if self._peer is None:
             return {demand.program for demand in demands}
-        node = build_node_of_size(get_machine_size_from_facts(self._peer.facts))
+        node = build_hypothetical_node_of_size(extract_machine_size(self._peer.facts))
         return {
             demand.program
             for demand in demands
@@ -231,7 +231,7 @@ class _RentedMachineAssessor:
                 programs.add(program)
         return programs
 
-    def _build_verdict(self, reason: str, programs: Collection[JobProgramIdentity]) -> UnfitMachineVerdict:
+    def _build_unfit_verdict(self, reason: str, programs: Collection[JobProgramIdentity]) -> UnfitMachineVerdict:
         return UnfitMachineVerdict(
             reason[:MAX_REASON_CHARS], tuple(sorted(programs)), rental_cost_cents(self._rental, self._unused_ms)
         )

@@ -19,7 +19,7 @@ Other compatibility code is outside this package, because lower layers need it o
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
-| the root token in a CLI environment variable | `resolve_shell_fallbacks` in `config/derived_config.py` |
+| the root token in a CLI environment variable | `ringrift_cluster/config/shell_fallbacks.py` |
 | shell completion scripts | `answer_legacy_completion_request` in `ringrift_cluster/cli/core/completion.py` |
 | the hosts file | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |

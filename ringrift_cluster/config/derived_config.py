@@ -1,7 +1,7 @@
 """Resolves a node's settings into its effective configuration.
 
     flags  >  environment (RINGRIFT_...)  >  TOML file (--config-file, RINGRIFT_CONFIG)  >
-    `resolve_shell_fallbacks`  >  defaults
+    `resolve_cli_environment_fallbacks`  >  defaults
               `Settings` (as given)  --resolve-->  `NodeConfig` (role, addresses, TLS, exposure)
 
 The node configuration applies to a single machine. Settings that all nodes must agree on are replicated cluster
@@ -28,7 +28,7 @@ from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
     choose_ephemeral_node_defaults,
     derive_settings_from_join_value,
-    is_temporary_dir_from_restart,
+    has_inherited_temporary_data_dir,
     read_join_value,
 )
 from ringrift_cluster.config.members import (
@@ -37,9 +37,10 @@ from ringrift_cluster.config.members import (
     LOOPBACK,
     Member,
     SettingsError,
+    build_voter_count_warning,
     find_files_readable_by_others,
     format_host_port,
-    has_own_token,
+    has_stored_node_token,
     is_loopback,
     is_wildcard_address,
     normalized_host,
@@ -47,11 +48,10 @@ from ringrift_cluster.config.members import (
     parse_voter_list,
     read_secret,
     read_stored_node_id,
-    voter_count_warning,
 )
 from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_shell_fallbacks
+from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 from ringrift_cluster.security.trust import extract_certificates
@@ -125,9 +125,9 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
         flags = {**flags, **defaults}
         settings = load_node_settings(flags, config)
     data_dir = settings.data_dir
-    joined = has_own_token(data_dir)
+    joined = has_stored_node_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
-    shell = resolve_shell_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
+    shell = resolve_cli_environment_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
     ca_text = join_value.ca if join_value is not None else extract_certificates(shell.settings.get("tls_ca", ""))
     if shell.settings or ca_text:
         ca_setting = {"tls_ca": data_dir / CA_FILE} if ca_text else {}
@@ -163,7 +163,7 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
             settings.object_store_credentials_file,
         ),
     )
-    is_temporary = "data_dir" in defaults or is_temporary_dir_from_restart(settings)
+    is_temporary = "data_dir" in defaults or has_inherited_temporary_data_dir(settings)
     return resolved.model_copy(update={"is_data_dir_temporary": is_temporary, "ca_text": ca_text})
 
 
@@ -183,7 +183,7 @@ def resolve_node_config(
 
     `stored_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source provides an ID.
     `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token. `shell` is the
-    result of `resolve_shell_fallbacks`. `exposed_secret_files` are the secret files that other users can read.
+    result of `resolve_cli_environment_fallbacks`. `exposed_secret_files` are secret files that other users can read.
     """
     if not settings.cluster:
         raise SettingsError(
@@ -192,7 +192,7 @@ def resolve_node_config(
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
         raise _build_data_dir_conflict_error(settings, stored_id, settings.node_id)
-    _check_gang_settings(settings)
+    _check_gang_network_settings(settings)
     members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
     configured_host, configured_port = _parse_advertised_address(settings)
@@ -209,11 +209,11 @@ def resolve_node_config(
         )
     if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
         own_entry = _find_own_voter_entry_by_interface(settings, members, interfaces)
-    role = _decide_role(settings, own_entry, requested_id, members)
+    role = _resolve_voter_or_follower_role(settings, own_entry, requested_id, members)
     default_port = own_entry.port if own_entry else DEFAULT_PORT
     port = settings.port if settings.port is not None else default_port
     if own_entry is not None:
-        _check_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
+        _check_settings_match_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
     else:
         if configured_host is None and is_wildcard_address(settings.bind):
@@ -235,7 +235,7 @@ def resolve_node_config(
     )
     encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
     _reject_insecure_bind(settings, role, encrypted, requires_token)
-    exposure = _describe_insecure_exposure(settings, encrypted, requires_token)
+    exposure = _build_insecure_mode_warning(settings, encrypted, requires_token)
     problems = [
         f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in exposed_secret_files
     ]
@@ -245,7 +245,7 @@ def resolve_node_config(
             " certificate"
         )
     # A single voter is reasonable for a single-machine cluster, so it gets no warning.
-    count_warning = voter_count_warning(len(members)) if len(members) > 1 else ""
+    count_warning = build_voter_count_warning(len(members)) if len(members) > 1 else ""
     resolved: dict[str, Any] = {
         "node_id": (own_entry.id if own_entry else requested_id) or fresh_id,
         "role": role,
@@ -272,7 +272,7 @@ def resolve_node_config(
 # Finding this node's entry in the voter list, and its advertised address
 
 
-def _check_gang_settings(settings: Settings) -> None:
+def _check_gang_network_settings(settings: Settings) -> None:
     # The interface is never guessed, because a wrong guess could put unauthenticated traffic on a public network.
     if bool(settings.gang_network) != bool(settings.gang_interface):
         raise SettingsError(
@@ -358,7 +358,7 @@ def _find_own_voter_entry_by_interface(
     return next((m for m in members if m.port == port and normalized_host(m.host) in local_addresses), None)
 
 
-def _decide_role(
+def _resolve_voter_or_follower_role(
     settings: Settings, own_entry: Member | None, requested_id: str | None, members: tuple[Member, ...]
 ) -> Role:
     if settings.role is Role.VOTER and own_entry is None:
@@ -384,7 +384,7 @@ def _build_data_dir_conflict_error(settings: Settings, stored_id: str, requested
     )
 
 
-def _check_voter_entry(
+def _check_settings_match_voter_entry(
     settings: Settings,
     own_entry: Member,
     requested_id: str | None,
@@ -489,7 +489,7 @@ def _reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requi
         )
 
 
-def _describe_insecure_exposure(settings: Settings, encrypted: bool, requires_token: bool) -> str:
+def _build_insecure_mode_warning(settings: Settings, encrypted: bool, requires_token: bool) -> str:
     """Return a warning that describes what --insecure exposes to the network, or an empty string."""
     if is_loopback(settings.bind) or (encrypted and requires_token):
         return ""

@@ -84,7 +84,7 @@ def keep_temporary_dir_across_restart(data_dir: Path) -> None:
     os.environ[_TEMPORARY_DIR_VARIABLE] = f"{os.getpid()}:{data_dir}"
 
 
-def is_temporary_dir_from_restart(settings: Settings) -> bool:
+def has_inherited_temporary_data_dir(settings: Settings) -> bool:
     """Return whether this process chose the data directory before a restart.
 
     A restart keeps the process ID. A child process that inherits the variable has another ID.

@@ -99,7 +99,7 @@ def parse_voter_list(entries: tuple[str, ...]) -> tuple[Member, ...]:
     return tuple(sorted(members, key=lambda m: m.id))
 
 
-def voter_count_warning(count: int) -> str:
+def build_voter_count_warning(count: int) -> str:
     """Return a warning if `count` is a poor choice for the number of voters, or an empty string."""
     if count == 1:
         return "the cluster has only one voter and is lost if that voter is lost; use 3 or 5 voters."
@@ -203,7 +203,7 @@ def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean
     return SecretStr(text)
 
 
-def has_own_token(data_dir: Path) -> bool:
+def has_stored_node_token(data_dir: Path) -> bool:
     """Return whether the node has its own token from a join. Raises SettingsError if the token file is unreadable."""
     path = data_dir / OWN_TOKEN_FILE
     return path.exists() and read_secret(path, OWN_TOKEN_FILE) is not None

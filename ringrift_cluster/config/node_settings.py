@@ -357,7 +357,7 @@ class Settings(BaseSettings):
 
     @field_validator("gang_network", "gang_interface")
     @classmethod
-    def _validate_gang_name(cls, value: str) -> str:
+    def _validate_network_or_interface_name(cls, value: str) -> str:
         if not re.fullmatch(r"[A-Za-z0-9._:@-]{0,64}", value.strip()):
             raise ValueError("must be one name of at most 64 letters, digits and ._:@-")
         return value.strip()
@@ -411,14 +411,14 @@ class Settings(BaseSettings):
 
     @field_validator("available")
     @classmethod
-    def _validate_availability(cls, value: str) -> str:
+    def _validate_availability_schedule(cls, value: str) -> str:
         if value.strip():
             AvailabilitySchedule(value)
         return value.strip()
 
     @field_validator("notice_command")
     @classmethod
-    def _validate_notice_command(cls, value: str) -> str:
+    def _validate_preemption_notice_command(cls, value: str) -> str:
         try:
             shlex.split(value)
         except ValueError as error:
@@ -427,7 +427,7 @@ class Settings(BaseSettings):
 
     @field_validator("notice_url")
     @classmethod
-    def _validate_notice_url(cls, value: str) -> str:
+    def _validate_preemption_notice_url(cls, value: str) -> str:
         if value and not re.match(r"https?://[^/\s]", value):
             raise ValueError("expected a URL that starts with http:// or https://, followed by a host")
         return value

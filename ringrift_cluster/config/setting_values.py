@@ -53,14 +53,14 @@ def parse_size_setting(value: Any) -> Any:
     return int(round(size.amount, _SIZE_DECIMALS) * size.bytes_per_unit)
 
 
-def require_path_text(path: Any) -> Any:
+def reject_blank_path(path: Any) -> Any:
     """Reject a blank path, which would otherwise mean the current directory. Raises ValueError."""
     if isinstance(path, str) and not path.strip():
         raise ValueError("the path is empty; set a path, or remove the setting to use the default")
     return path
 
 
-AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(make_path_absolute)]
+AbsolutePath = Annotated[Path, BeforeValidator(reject_blank_path), AfterValidator(make_path_absolute)]
 #: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
 Bytes = Annotated[ByteSize, BeforeValidator(parse_size_setting), AfterValidator(int)]
 Seconds = Annotated[float, BeforeValidator(parse_duration_setting)]

@@ -51,15 +51,15 @@ def load_node_settings(flags: Mapping[str, Any], config: Path | None = None) -> 
         name = str(first_error["loc"][0]) if first_error["loc"] else "setting"
         reason = first_error["msg"].removeprefix("Value error, ")
         invalid_value = str(first_error["input"]) if isinstance(first_error["input"], Path) else first_error["input"]
-        value_text = "" if _is_secret(name) else f" {invalid_value!r}"
+        value_text = "" if _is_secret_setting_name(name) else f" {invalid_value!r}"
         is_from_file = name in file and name not in explicit_flags and file[name] == first_error["input"]
         source = f" in the settings file {path}" if is_from_file else ""
-        raise SettingsError(f"Invalid {name}{value_text}{source}: {_lowercase_first(reason)}.") from error
+        raise SettingsError(f"Invalid {name}{value_text}{source}: {_lowercase_first_letter(reason)}.") from error
 
 
-def _is_secret(name: str) -> bool:
+def _is_secret_setting_name(name: str) -> bool:
     return any(word in name.lower() for word in ("token", "secret", "alert_url", "join"))
 
 
-def _lowercase_first(message: str) -> str:
+def _lowercase_first_letter(message: str) -> str:
     return message[:1].lower() + message[1:]

@@ -215,7 +215,7 @@ def build_builtin_game_config(sizes: PipelineHyperparameters, needs: Needs, trai
     )
 
 
-def _demo_hyperparameters(
+def _build_demo_hyperparameters(
     players: int,
     *,
     weight: int,
@@ -264,7 +264,7 @@ def _demo_hyperparameters(
 
 
 DEMO_SIZES: Mapping[str, PipelineHyperparameters] = {
-    "connect4_2p": _demo_hyperparameters(
+    "connect4_2p": _build_demo_hyperparameters(
         players=2,
         weight=10,
         games_per_job=384,
@@ -272,7 +272,7 @@ DEMO_SIZES: Mapping[str, PipelineHyperparameters] = {
         groups_per_job=100,
         temperature="0.1",
     ),
-    "square8_2p": _demo_hyperparameters(
+    "square8_2p": _build_demo_hyperparameters(
         players=2,
         weight=6,
         games_per_job=256,
@@ -282,7 +282,7 @@ DEMO_SIZES: Mapping[str, PipelineHyperparameters] = {
     ),
     # With `foresight` on, three untrained players block every threat, so two thirds of the games are uninformative
     # draws. With it off, 3 % are draws.
-    "hex8_3p": _demo_hyperparameters(
+    "hex8_3p": _build_demo_hyperparameters(
         players=3,
         weight=6,
         games_per_job=256,

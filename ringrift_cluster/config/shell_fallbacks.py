@@ -20,7 +20,9 @@ class CliEnvironmentFallbacks:
     warnings: tuple[str, ...] = ()
 
 
-def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> CliEnvironmentFallbacks:
+def resolve_cli_environment_fallbacks(
+    settings: Settings, environ: Mapping[str, str], *, joined: bool
+) -> CliEnvironmentFallbacks:
     """Decide which of the CLI's environment variables the node uses as fallbacks. This is a pure function.
 
     Service units from earlier releases pass the root token in these variables. `joined` is true if the node has

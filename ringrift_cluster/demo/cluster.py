@@ -42,7 +42,7 @@ class DemoError(Exception):
 
 
 @dataclass(frozen=True)
-class DemoPlan:
+class DemoClusterLayout:
     """The nodes and ports of the demo cluster, stored in the data directory so that a later run can resume it."""
 
     base_port: int
@@ -79,9 +79,9 @@ class _NodeProcess:
 
 @dataclass
 class NodeProcesses:
-    """Manages the node processes of a `DemoPlan`."""
+    """Manages the node processes of a `DemoClusterLayout`."""
 
-    plan: DemoPlan
+    plan: DemoClusterLayout
     folder: Path
     cpu_slots: int
     nodes: dict[str, _NodeProcess] = field(default_factory=dict)
@@ -229,7 +229,7 @@ def _signal_processes(processes: list[psutil.Process], signal_number: signal.Sig
                 process.send_signal(signal_number)
 
 
-def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
+def load_or_create_cluster_layout(folder: Path, requested: DemoClusterLayout, fresh: bool) -> DemoClusterLayout:
     """Return the plan stored in the data directory, or create and store a new plan that uses free ports.
 
     Raises DemoError if the directory contains unrelated files or the ports are in use.
@@ -242,12 +242,12 @@ def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoP
             )
         shutil.rmtree(folder)
     if marker.exists():
-        plan = DemoPlan(**json.loads(marker.read_text()))
+        plan = DemoClusterLayout(**json.loads(marker.read_text()))
         _wait_for_free_ports(plan)
         return plan
     if folder.exists() and any(folder.iterdir()):
         raise DemoError(f"{folder} contains files that do not belong to the demo; specify an empty --data-dir")
-    free_plan = next((p for p in _list_candidate_plans(requested) if not _find_first_busy_port(p)), None)
+    free_plan = next((p for p in _iter_layouts_with_shifted_ports(requested) if not _find_first_busy_port(p)), None)
     if free_plan is None:
         raise DemoError(f"no range of free ports found starting at {requested.base_port}; specify another --base-port")
     folder.mkdir(parents=True, exist_ok=True)
@@ -255,14 +255,14 @@ def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoP
     return free_plan
 
 
-def _list_candidate_plans(requested: DemoPlan) -> Iterator[DemoPlan]:
+def _iter_layouts_with_shifted_ports(requested: DemoClusterLayout) -> Iterator[DemoClusterLayout]:
     for step in range(20):
         base = requested.base_port + 100 * step
         if base < 65_000:
-            yield DemoPlan(base, requested.voters, requested.followers)
+            yield DemoClusterLayout(base, requested.voters, requested.followers)
 
 
-def _wait_for_free_ports(plan: DemoPlan) -> None:
+def _wait_for_free_ports(plan: DemoClusterLayout) -> None:
     """Wait up to 10 seconds for a previous run to release the plan's ports, which a resumed cluster must reuse."""
     deadline = time.monotonic() + 10.0
     while busy_port := _find_first_busy_port(plan):
@@ -274,7 +274,7 @@ def _wait_for_free_ports(plan: DemoPlan) -> None:
         time.sleep(0.2)  # Poll, because there is no notification when a port is released.
 
 
-def _find_first_busy_port(plan: DemoPlan) -> int:
+def _find_first_busy_port(plan: DemoClusterLayout) -> int:
     """Return the first port of the plan that is in use, or 0 if all ports are free."""
     for port in range(plan.base_port, plan.base_port + PORTS_PER_NODE * len(plan.node_names)):
         with socket.socket() as probe:

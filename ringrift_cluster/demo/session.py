@@ -20,8 +20,14 @@ from ringrift_cluster.client.defaults import DEFAULT_API, build_other_cluster_en
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
-from ringrift_cluster.demo.cluster import MARKER, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
-from ringrift_cluster.demo.view import ClusterObserver, ClusterSnapshot, GameRate, render_screen
+from ringrift_cluster.demo.cluster import (
+    MARKER,
+    DemoClusterLayout,
+    DemoError,
+    NodeProcesses,
+    load_or_create_cluster_layout,
+)
+from ringrift_cluster.demo.view import ClusterObserver, ClusterSnapshot, GameThroughputMeter, render_screen
 from statemachine.errors import Code, Rejected
 from statemachine.replica import ReplicaError
 
@@ -54,7 +60,7 @@ class DemoOptions:
 
 
 @dataclass
-class _RunProgress:
+class _DemoPromotionTracker:
     """The start time of this run and the promotions observed since then."""
 
     started_s: float = 0.0
@@ -75,10 +81,10 @@ def run_demo(options: DemoOptions) -> int:
     if importlib.util.find_spec("torch") is None:
         sys.stderr.write(f"ringrift-node demo: {MISSING_TORCH_MESSAGE}\n")
         return 2
-    requested = DemoPlan(options.base_port, options.voters, options.followers)
+    requested = DemoClusterLayout(options.base_port, options.voters, options.followers)
     resumed = not options.fresh and (options.data_dir / MARKER).exists()
     try:
-        plan = load_or_create_plan(options.data_dir.absolute(), requested, options.fresh)
+        plan = load_or_create_cluster_layout(options.data_dir.absolute(), requested, options.fresh)
     except DemoError as error:
         sys.stderr.write(f"ringrift-node demo: {error}\n")
         return 2
@@ -101,8 +107,8 @@ class _DemoSession:
         self._nodes = nodes
         self._console = console
         self._stop = asyncio.Event()
-        self._progress = _RunProgress()
-        self._rate = GameRate()
+        self._progress = _DemoPromotionTracker()
+        self._rate = GameThroughputMeter()
         self._snapshot = ClusterSnapshot()
 
     async def run(self) -> int:
@@ -127,7 +133,7 @@ class _DemoSession:
                     self._print(other_cluster_note)
                 if api != DEFAULT_API or find_saved_cluster():
                     self._print(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
-                reason = await self._monitor_run()
+                reason = await self._supervise_until_demo_ends()
         except DemoError as error:
             reason = str(error)
         finally:
@@ -192,7 +198,7 @@ class _DemoSession:
             await self._sleep_unless_stopped(0.2)
         raise DemoError(f"failed to apply the demo's cluster settings: {last_error}")
 
-    async def _monitor_run(self) -> str:
+    async def _supervise_until_demo_ends(self) -> str:
         """Display progress and restart crashed nodes until the run ends. Return an error message, or "" on success."""
         options = self._options
         loop = asyncio.get_running_loop()

@@ -95,7 +95,7 @@ class ClusterObserver:
 CHART_FILENAME = "elo.png"
 
 
-def untrained_and_champion_ratings(snapshot: ClusterSnapshot) -> dict[str, tuple[float, float]]:
+def get_untrained_and_champion_ratings(snapshot: ClusterSnapshot) -> dict[str, tuple[float, float]]:
     """Return the ratings of the untrained model and the champion for each game config in which both are rated."""
     ratings = {}
     for config, rankings in snapshot.rankings.items():
@@ -124,7 +124,7 @@ def format_run_summary(
             f"  {config:<14} games {totals['games']:>7,}  training jobs {totals['training_jobs']:>3}  "
             f"evaluation games {totals['evaluation_games']:>6,}  promotions {totals['promotions']}"
         )
-    for config, (untrained_elo, champion_elo) in sorted(untrained_and_champion_ratings(snapshot).items()):
+    for config, (untrained_elo, champion_elo) in sorted(get_untrained_and_champion_ratings(snapshot).items()):
         lines.append(
             f"  {config:<14} untrained {untrained_elo:.0f} Elo, champion {champion_elo:.0f} Elo "
             f"({champion_elo - untrained_elo:+.0f})"
@@ -158,7 +158,7 @@ def plot_rating_chart(snapshot: ClusterSnapshot, folder: Path) -> Path | None:
     for config, rankings in sorted(snapshot.rankings.items()):
         rated_models = sorted((r for r in rankings if r["generation"] >= 0), key=lambda r: r["generation"])
         if rated_models:
-            _draw_ratings(axes, config, rated_models)
+            _plot_ratings_by_generation(axes, config, rated_models)
     axes.axhline(400, color="grey", linewidth=1, linestyle="--")
     axes.text(0, 400, " random player (fixed rating)", color="grey", va="bottom")
     axes.set_xlabel("generation")
@@ -175,7 +175,7 @@ def plot_rating_chart(snapshot: ClusterSnapshot, folder: Path) -> Path | None:
     return path
 
 
-def _draw_ratings(axes: object, config: str, rated_models: list[Json]) -> None:
+def _plot_ratings_by_generation(axes: object, config: str, rated_models: list[Json]) -> None:
     champions = [r for r in rated_models if r["status"] in ("champion", "former")]
     non_champions = [r for r in rated_models if r not in champions]
     line = axes.errorbar(  # type: ignore[attr-defined]
@@ -202,7 +202,7 @@ RATE_WINDOW_S = 30.0
 MAX_RATINGS_SHOWN = 4
 
 
-class GameRate:
+class GameThroughputMeter:
     """Computes games per second from cumulative counts. The rate is never negative, even if a job restarts."""
 
     def __init__(self) -> None:

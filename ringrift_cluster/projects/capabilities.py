@@ -23,7 +23,7 @@ from ringrift_cluster.projects.stage_trials import (
     build_trial_params,
 )
 from ringrift_cluster.projects.trial_files import (
-    StageFile,
+    TrialOutputFile,
     build_output_warnings,
     list_training_stages,
     list_trial_output_files,
@@ -66,7 +66,7 @@ class _TrialRunError(Exception):
     """A trial run failed."""
 
 
-class CapabilityTrials:
+class ProjectCapabilityDetector:
     """Runs further trials of a project's commands, using the files that the first trials produced."""
 
     def __init__(
@@ -115,7 +115,7 @@ class CapabilityTrials:
         first_result = self._first_results["selfplay"]
         # The second round starts from the model and the state that training produced.
         state = (file for file in self._first_outputs["training"] if file.kind == TRAINING_STATE)
-        outputs = {**self._first_outputs, "initial": (StageFile(str(self._trained_model), "model"), *state)}
+        outputs = {**self._first_outputs, "initial": (TrialOutputFile(str(self._trained_model), "model"), *state)}
         counts = dict(first_result.counts)
         first_games = first_result.counts["games"]
 
@@ -160,7 +160,7 @@ class CapabilityTrials:
         return any(filecmp.cmp(path, first_file, shallow=False) for path in select_paths_by_kind(files, "games")[:1])
 
     def _estimate_training_speed(
-        self, outputs: dict[str, tuple[StageFile, ...]], counts: Mapping[str, int], first_games: int, games: int
+        self, outputs: dict[str, tuple[TrialOutputFile, ...]], counts: Mapping[str, int], first_games: int, games: int
     ) -> ProgramSpeed:
         """Estimate the combined speed of training and the stages around it from runs with two data sizes."""
         chain = list_training_stages(self._project)
@@ -178,7 +178,7 @@ class CapabilityTrials:
         except _TrialRunError:
             # The small run succeeded. If large runs fail, the pipeline reports that later.
             return ProgramSpeed(first_run_s, 0.0)
-        return _estimate_speed((first_games, first_run_s), (games, seconds))
+        return _estimate_speed_from_two_runs((first_games, first_run_s), (games, seconds))
 
     def _run_evaluation_trials(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
@@ -267,7 +267,7 @@ class CapabilityTrials:
 
     def _run_trial(
         self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
-    ) -> tuple[Report, tuple[StageFile, ...]]:
+    ) -> tuple[Report, tuple[TrialOutputFile, ...]]:
         """Run an additional trial of a stage. Raises _TrialRunError."""
         self._runs += 1
         # Give each run a different seed, as real jobs have.
@@ -305,7 +305,7 @@ def adapt_project_pipeline(
             for group, fields in sizes.items()
         }
     loop = {group: {**sizes.get(group, {}), **project.loop.get(group, {})} for group in {**sizes, **project.loop}}
-    _reconcile_with_project_sizes(loop, project.loop)
+    _adjust_sizes_to_user_overrides(loop, project.loop)
     if capabilities.baselines:
         loop["gate"] |= {"baselines": capabilities.baselines}
     else:
@@ -319,7 +319,7 @@ def adapt_project_pipeline(
     return replace(project, loop=loop, stages=stages)
 
 
-def _reconcile_with_project_sizes(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
+def _adjust_sizes_to_user_overrides(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
     """Change the chosen sizes in `loop` that would disable or contradict those `given` in `ringrift.toml`."""
     selfplay, training, gate = (loop[group] for group in ("selfplay", "training", "gate"))
     given_selfplay, given_training, given_gate = (given.get(group, {}) for group in ("selfplay", "training", "gate"))
@@ -363,10 +363,10 @@ def measure_command_speed(
         total_s += last[1]
         if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
-    return _estimate_speed(smallest, last), last[0]
+    return _estimate_speed_from_two_runs(smallest, last), last[0]
 
 
-def _estimate_speed(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
+def _estimate_speed_from_two_runs(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
     if large[0] <= small[0]:
         return ProgramSpeed(0.0, small[1] / max(small[0], 1))
     game_s = max(large[1] - small[1], 0.0) / (large[0] - small[0])

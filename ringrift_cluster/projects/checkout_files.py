@@ -80,7 +80,7 @@ def list_files_to_pack(root: Path) -> CheckoutFiles:
         path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path)
     )
     paths = [path for path in paths if path not in external_links]
-    _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
+    _check_total_size_within_limit(root, {path: (root / path).lstat().st_size for path in paths})
     paths, secrets = packing_rules.exclude_secret_files(root, paths, tracked, rules)
     untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
     if pointers := [path for path in paths if _is_lfs_pointer(root / path)]:
@@ -162,7 +162,7 @@ def run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     return os.fsdecode(result.stdout).removesuffix("\n")
 
 
-def _check_total_size(root: Path, sizes: dict[str, int]) -> None:
+def _check_total_size_within_limit(root: Path, sizes: dict[str, int]) -> None:
     """Raise BadProject if the files exceed the size limit, naming the largest directories or files."""
     total = sum(sizes.values())
     if total <= MAX_BYTES:

@@ -30,14 +30,14 @@ _MISREAD_INPUT = re.compile(
 )
 
 
-class PackedVersion(Struct, frozen=True):
+class PackedCodeVersion(Struct, frozen=True):
     version: ProjectVersion
     file: Path
     #: Notes about excluded files, and about packed files that the user may not expect.
     notes: tuple[str, ...]
 
 
-def pack_project(project: Project, place: Path) -> PackedVersion:
+def pack_project(project: Project, place: Path) -> PackedCodeVersion:
     """Pack a project's files into an archive in the directory `place`. Raises BadProject."""
     archive = place / "project.tar.gz"
     try:
@@ -66,10 +66,10 @@ def pack_project(project: Project, place: Path) -> PackedVersion:
     notes += files.notices
     if files.untracked:
         notes.append(f"packed files that git does not track: {packing_rules.abbreviate_list(files.untracked)}")
-    return PackedVersion(version, archive, tuple(notes))
+    return PackedCodeVersion(version, archive, tuple(notes))
 
 
-def unpack_project(project: Project, packed: PackedVersion, place: Path) -> Project:
+def unpack_project(project: Project, packed: PackedCodeVersion, place: Path) -> Project:
     """Unpack and build a code version in `place`, and return the project as a node sees it. Raises BadProject."""
     folder, version = place / project.checkout.name, packed.version
     try:
@@ -95,7 +95,7 @@ def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> Non
         )
 
 
-def build_version_notes(project: Project, packed: PackedVersion) -> list[str]:
+def build_version_notes(project: Project, packed: PackedCodeVersion) -> list[str]:
     """Return notes for the user about the code version that new jobs will run."""
     notes = [f"new jobs of {project.cluster_project_name} run version {packed.version.title}", *packed.notes]
     defaults = [stage.program.defaults for stage in project.stages]
@@ -146,7 +146,7 @@ def build_excluded_file_hint(error_text: str, checkout: Path, copy: Path) -> str
         unpacked = (path for path in paths if os.path.lexists(checkout / path) and not os.path.lexists(copy / path))
         return next(filter(None, unpacked), "")
 
-    mentioned = [path for word in _PATH.findall(error_text) for path in _list_candidate_paths(word.rstrip("."))]
+    mentioned = [path for word in _PATH.findall(error_text) for path in _list_paths_a_word_may_name(word.rstrip("."))]
     directories = map(os.path.dirname, mentioned) if "no such file" in error_text.lower() else ()
     if not (path := first_unpacked(mentioned) or first_unpacked(directories)):
         return ""
@@ -161,7 +161,7 @@ def build_excluded_file_hint(error_text: str, checkout: Path, copy: Path) -> str
     )
 
 
-def _list_candidate_paths(word: str) -> Iterator[str]:
+def _list_paths_a_word_may_name(word: str) -> Iterator[str]:
     """Yield the relative paths that a word could refer to: each suffix of the path, and the files of a module name."""
     parts = [part for part in word.split("/") if part not in ("", ".", "..")]
     for first in range(len(parts)):

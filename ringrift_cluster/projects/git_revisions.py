@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from ringrift_cluster.projects import code_versions, manifest
 from ringrift_cluster.projects.checkout_files import run_git
-from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject, Project
 
 _SUBMODULE_MODE = "160000"
 
 
-def pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
+def pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion:
     """Pack a commit into an archive in the empty directory `place`. Raises BadProject.
 
     The version is built with the commit's own [build]. A commit without `ringrift.toml` uses that of `project`.

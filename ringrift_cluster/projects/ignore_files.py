@@ -17,7 +17,7 @@ from ringrift_cluster.projects.manifest import BadProject
 _END = "\0"
 
 
-class _Rule(NamedTuple):
+class _IgnoreRule(NamedTuple):
     """One line of an ignore file."""
 
     #: The directory of the ignore file relative to the project, with a trailing slash; empty for the project itself.
@@ -33,7 +33,7 @@ class _Rule(NamedTuple):
         return self.pattern.search(path.removeprefix(self.base) + _END) is not None
 
 
-def _parse_rules(base: str, lines: Sequence[str]) -> Iterator[_Rule]:
+def _parse_ignore_rules(base: str, lines: Sequence[str]) -> Iterator[_IgnoreRule]:
     for line in lines:
         text = line if line.endswith("\\ ") else line.rstrip(" ")
         stem = text.removesuffix("/")
@@ -45,7 +45,7 @@ def _parse_rules(base: str, lines: Sequence[str]) -> Iterator[_Rule]:
         except ValueError:
             continue  # Git also skips an invalid pattern.
         if pattern.regex is not None:
-            yield _Rule(base, pattern.regex, bool(pattern.include), text.endswith("/"))
+            yield _IgnoreRule(base, pattern.regex, bool(pattern.include), text.endswith("/"))
 
 
 def walk_unignored_files(root: Path, always_ignored: Sequence[str]) -> Iterator[str]:
@@ -53,12 +53,12 @@ def walk_unignored_files(root: Path, always_ignored: Sequence[str]) -> Iterator[
 
     A directory has a trailing slash. Raises BadProject and OSError.
     """
-    overrides = list(_parse_rules("", always_ignored))
+    overrides = list(_parse_ignore_rules("", always_ignored))
 
-    def visit(base: str, rules: list[_Rule]) -> Iterator[str]:
+    def visit(base: str, rules: list[_IgnoreRule]) -> Iterator[str]:
         if (file := root / base / ".gitignore").is_file():
             try:
-                rules = [*rules, *_parse_rules(base, text_files.read(file).split("\n"))]
+                rules = [*rules, *_parse_ignore_rules(base, text_files.read(file).split("\n"))]
             except text_files.InvalidTextError as error:
                 raise BadProject(f"{file} cannot be read: {error}") from error
         entries = sorted((root / base).iterdir())

@@ -28,8 +28,8 @@ from ringrift_cluster.projects.manifest_tables import (
     TEMPLATE_KEYS,
     BuildCommands,
     ProjectFile,
-    StageFields,
-    convert_table,
+    StageTomlOptions,
+    convert_toml_table_to_struct,
     stringify_values,
 )
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -197,19 +197,19 @@ def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> P
             f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}, or [evaluation] alone"
         )
     try:
-        later = stage_layout.order_stages_after_training(programs, (*STAGES, SHOW, PLAY))
+        later = stage_layout.sort_post_training_stages(programs, (*STAGES, SHOW, PLAY))
         steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY, *later)]
         names = [*STAGES[:2], *steps, "training", *later, "evaluation", SHOW, PLAY]
         names = [name for name in names if name in programs]
         programs = {name: stage_layout.expand_stage_shorthand(name, programs[name], later) for name in names}
-        project_file = convert_table(tables, ProjectFile, "")
+        project_file = convert_toml_table_to_struct(tables, ProjectFile, "")
         shell_commands.prepare_build_commands(project_file.build)
         built_python = shell_commands.find_built_interpreter_path(project_file.build)
-        stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
+        stages = [_build_stage_from_toml_table(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
                 chain = {other.name: other.program for other in stages}
-                _check_placeholders(stage, *stage_layout.find_stage_input_placeholders(stage.name, chain))
+                _reject_unavailable_placeholders(stage, *stage_layout.find_stage_input_placeholders(stage.name, chain))
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
@@ -225,7 +225,7 @@ def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> P
 def read_build_commands(checkout: Path) -> BuildCommands:
     """Return the [build] table of a checkout's `ringrift.toml`, whatever its stages are. Raises BadProject."""
     try:
-        build = convert_table(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
+        build = convert_toml_table_to_struct(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
         shell_commands.prepare_build_commands(build)
         shell_commands.find_built_interpreter_path(build)
     except ValueError as error:
@@ -240,12 +240,12 @@ def _activate_python_environment(stage: ProjectStage) -> ProjectStage:
 
 def validate_stage_table(name: str, table: Mapping[str, Any], checkout: Path) -> None:
     """Validate a stage's table. Raises BadProject or ValueError."""
-    stage = _build_stage(name, table, checkout, "", gpus=False)
+    stage = _build_stage_from_toml_table(name, table, checkout, "", gpus=False)
     own = {"state"} if stage.program.state else set()
-    _check_placeholders(stage, "games" if name == "training" else "", own)
+    _reject_unavailable_placeholders(stage, "games" if name == "training" else "", own)
 
 
-def _check_placeholders(stage: ProjectStage, input_name: str, provided: Collection[str]) -> None:
+def _reject_unavailable_placeholders(stage: ProjectStage, input_name: str, provided: Collection[str]) -> None:
     """Raise ValueError if a command uses a placeholder that the pipeline does not provide to its stage.
 
     An input list with an unknown name expands to an empty list, so the command would silently receive no inputs.
@@ -298,7 +298,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
     value |= {name: stages[name] for name in (SHOW, PLAY) if name in stages}
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
     try:
-        config = convert_table(msgspec.to_builtins(value), GameConfig, "loop")
+        config = convert_toml_table_to_struct(msgspec.to_builtins(value), GameConfig, "loop")
         decode_setting(f"config/{key}", msgspec.json.encode(value).decode())
     except ValueError as error:
         raise BadProject(f"invalid [loop] in {project.checkout / FILE}: {error}") from error
@@ -352,7 +352,7 @@ def _read_toml(file: Path) -> dict[str, Any]:
         raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
 
-def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, builtin: str) -> Template:
+def _build_stage_job_template(name: str, table: Mapping[str, Any], fields: StageTomlOptions, builtin: str) -> Template:
     """Build a stage's job template from its command, or from the built-in template `builtin`. Raises ValueError."""
     if builtin:
         base = msgspec.to_builtins(load_builtin_template(builtin), str_keys=True)
@@ -366,7 +366,9 @@ def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, bu
         "env": base["env"] | stringify_values(fields.env),
         "defaults": base["defaults"] | stringify_values(fields.defaults),
     }
-    template = convert_table(base | {key: table[key] for key in TEMPLATE_KEYS if key in table} | merged, Template, name)
+    template = convert_toml_table_to_struct(
+        base | {key: table[key] for key in TEMPLATE_KEYS if key in table} | merged, Template, name
+    )
     if conflict := describe_field_conflict(template):
         raise ValueError(f"[{name}]: {conflict}")
     for rule in template.outputs:
@@ -391,11 +393,13 @@ def _reject_misspelled_params(stage_name: str, program: Template, param_names: C
             )
 
 
-def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
+def _build_stage_from_toml_table(
+    name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool
+) -> ProjectStage:
     """Build a stage from its table in `ringrift.toml`. Raises ValueError or BadProject."""
     if unknown_name := next((key for key in table if key not in STAGE_KEYS), ""):
         raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names_hint(unknown_name, STAGE_KEYS)}")
-    stage_fields = convert_table(table, StageFields, name)
+    stage_fields = convert_toml_table_to_struct(table, StageTomlOptions, name)
     if bool(stage_fields.run) == bool(stage_fields.template):
         choices = known_names_hint(name, (*STAGES, "build", "loop", "loop_on_cpu"))
         hint = "" if name in STAGES else f". This section is read as a preprocessing stage{choices}"
@@ -408,7 +412,7 @@ def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: st
     builtin = stage_fields.template
     if not gpus and stage_fields.template_on_cpu:
         builtin = stage_fields.template_on_cpu
-    program = _build_template(name, table, stage_fields, builtin)
+    program = _build_stage_job_template(name, table, stage_fields, builtin)
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
     if stage_fields.template:
         _reject_misspelled_params(name, program, (*params, *stage_fields.trial))

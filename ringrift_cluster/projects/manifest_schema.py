@@ -15,7 +15,7 @@ from ringrift_cluster.projects.manifest_tables import (
     STAGE_DESCRIPTIONS,
     TEMPLATE_KEYS,
     ProjectFile,
-    StageFields,
+    StageTomlOptions,
 )
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -42,7 +42,7 @@ def build_project_file_schema() -> Schema:
     rule |= {"required": ["kind"], "oneOf": [{"required": ["glob"]}, {"required": ["dir"]}]}
     stage = {
         "type": "object",
-        "properties": _build_struct_schema(StageFields)["properties"]
+        "properties": _build_struct_schema(StageTomlOptions)["properties"]
         | {key: template_keys[key] for key in TEMPLATE_KEYS},
         "additionalProperties": False,
         "anyOf": [{"required": ["run"]}, {"required": ["template"]}],

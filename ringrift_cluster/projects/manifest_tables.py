@@ -4,7 +4,7 @@ To add a key, add a field with a `#:` comment, which becomes its description:
 
     a top-level key or table        `ProjectFile`
     a key of [build]                `BuildCommands`
-    a key of a stage                `StageFields`, or `Template` if nodes need it to run a job
+    a key of a stage                `StageTomlOptions`, or `Template` if nodes need it to run a job
     a key of an output rule         `OutputRule`
     a key of [loop.*]               the struct of that part of `GameConfig`
 """
@@ -52,7 +52,7 @@ class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
     python: str = ""
 
 
-class StageFields(Struct, frozen=True):
+class StageTomlOptions(Struct, frozen=True):
     """The keys of a stage's table that are read on adoption. The other keys are those of a job template."""
 
     #: The stage's command: a command line, which is split into arguments at unquoted spaces, or a list of arguments.
@@ -100,9 +100,9 @@ class ProjectFile(Struct, frozen=True):
 TEMPLATE_KEYS = tuple(
     name
     for name in Template.__struct_fields__
-    if name not in ("argv", "tree", "project", *StageFields.__struct_fields__)
+    if name not in ("argv", "tree", "project", *StageTomlOptions.__struct_fields__)
 )
-STAGE_KEYS = (*StageFields.__struct_fields__, *TEMPLATE_KEYS)
+STAGE_KEYS = (*StageTomlOptions.__struct_fields__, *TEMPLATE_KEYS)
 
 
 def stringify_values(values: Values) -> dict[str, str]:
@@ -110,7 +110,7 @@ def stringify_values(values: Values) -> dict[str, str]:
     return {name: str(value).lower() if isinstance(value, bool) else str(value) for name, value in values.items()}
 
 
-def convert_table(table: Mapping[str, Any], kind: type[T], name: str) -> T:
+def convert_toml_table_to_struct(table: Mapping[str, Any], kind: type[T], name: str) -> T:
     """Convert the TOML table `name` to `kind`. Raises ValueError with the path of the invalid key."""
 
     def convert(data: Any) -> T:

@@ -27,7 +27,7 @@ MAX_AGE_S = 3_600
 MAX_TEXT_BYTES = 1024 * 1024
 
 
-class PassedTrials:
+class TrialResultCache:
     """The records of one checkout's trials. `place` is the directory of the current attempt."""
 
     def __init__(self, project: Project, checkout: Path, key: str, place: Path) -> None:

@@ -111,7 +111,7 @@ def _refuse_typographic_character(character: str, *, starts_word: bool) -> None:
         raise ValueError(f"found {name} (U+{ord(character):04X}); replace it with {replacement}, or quote it")
 
 
-def _split_units_into_arguments(units: list[tuple[str, str]]) -> list[str]:
+def _group_tokens_into_arguments(units: list[tuple[str, str]]) -> list[str]:
     """Split at unquoted spaces, except for those in the name of a placeholder such as `{Skill Level}`."""
     escaped = (unit.replace(" ", "\\ ") if unit[0] == "{" and not quote else unit for unit, quote in units)
     return shlex.split("".join(escaped))
@@ -127,7 +127,7 @@ def _split_command_line(text: str) -> list[str]:
     # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
     unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
     expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
-    words = _split_units_into_arguments(units)
+    words = _group_tokens_into_arguments(units)
     runs_shell = any(PurePosixPath(word).name in ("sh", "bash", "dash", "zsh") for word in words)
     operator = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted)
     expansion = re.search(r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded)
@@ -158,7 +158,7 @@ def _build_bash_argv(script: str) -> list[str]:
     open_braces: list[str] = []
     for word in _split_script_into_words(script.strip()):
         if any(unit.startswith("{each:") and quote != "#" for unit, quote in word):
-            repeated.update(_split_units_into_arguments(word))
+            repeated.update(_group_tokens_into_arguments(word))
             parts.append('"$@"')
             continue
         for unit, quote in word:
@@ -168,7 +168,7 @@ def _build_bash_argv(script: str) -> list[str]:
                 reference = "${{" + f'{name}+"${name}"' + "}}"
                 parts.append(f"'{reference}'" if quote == "'" else reference)
             else:
-                parts.append(_escape_braces(unit, [] if quote == "#" else open_braces))
+                parts.append(_escape_non_placeholder_braces(unit, [] if quote == "#" else open_braces))
     if len(repeated) > 1:
         raise ValueError(
             f"a script can repeat only one argument, but it has {' and '.join(sorted(repeated))}; "
@@ -180,7 +180,7 @@ def _build_bash_argv(script: str) -> list[str]:
     return ["bash", "-c", f"{prelude}\n{''.join(parts)}", "bash", "{python}", *variables, *repeated]
 
 
-def _escape_braces(unit: str, open_braces: list[str]) -> str:
+def _escape_non_placeholder_braces(unit: str, open_braces: list[str]) -> str:
     """Return a unit of a script as template text, and update the list of unclosed braces.
 
     `}}` is an escaped brace unless it closes two single braces, as in nested JSON objects or awk blocks.

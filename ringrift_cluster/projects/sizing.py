@@ -34,7 +34,7 @@ class ProgramSpeed(Struct, frozen=True):
     start_s: float
     game_s: float
 
-    def games_within_seconds(self, seconds: float) -> float:
+    def estimate_games_in_duration(self, seconds: float) -> float:
         return max(seconds - self.start_s, 0.0) / max(self.game_s, 1e-6)
 
 
@@ -43,13 +43,17 @@ def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players
     play, train, match = (speeds[name] for name in ("selfplay", "training", "evaluation"))
     job_s = min(max(JOB_S, MIN_JOB_TO_STARTUP_RATIO * play.start_s, jobs / MAX_COMPLETIONS_PER_S), MAX_JOB_S)
     round_s = max(ROUND_S, 2 * job_s, MIN_JOB_TO_STARTUP_RATIO * train.start_s)
-    games_between = _round_up_games(
-        min(max(jobs * play.games_within_seconds(round_s), MIN_TRAINING_GAMES), jobs * MAX_GAMES_PER_JOB)
+    games_between = _round_up_to_two_significant_digits(
+        min(max(jobs * play.estimate_games_in_duration(round_s), MIN_TRAINING_GAMES), jobs * MAX_GAMES_PER_JOB)
     )
     # The training window holds as many games as training reads in the time of one round, up to 10 rounds' worth.
-    window = _round_up_games(min(max(train.games_within_seconds(round_s), games_between), 10 * games_between))
+    window = _round_up_to_two_significant_digits(
+        min(max(train.estimate_games_in_duration(round_s), games_between), 10 * games_between)
+    )
     group_size = 2 if players == 2 else 2 * players
-    min_games = min(max(jobs * match.games_within_seconds(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES)
+    min_games = min(
+        max(jobs * match.estimate_games_in_duration(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES
+    )
     groups = math.ceil(min_games / group_size)
     # Split a gating match into two jobs, or more if that saves time.
     job_count = min(
@@ -58,7 +62,7 @@ def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players
     min_games = groups * group_size
     return {
         "selfplay": {
-            "games_per_job": max(min(int(play.games_within_seconds(job_s)), games_between), 1),
+            "games_per_job": max(min(int(play.estimate_games_in_duration(job_s)), games_between), 1),
             "job_ms": int(job_s) * 1_000,
             "ahead_games": 2 * games_between,
         },
@@ -73,7 +77,7 @@ def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players
     }
 
 
-def describe_sizes(config: GameConfig) -> str:
+def summarize_pipeline_sizes(config: GameConfig) -> str:
     """Summarize a config's pipeline sizes in one line."""
     selfplay, training, gate = config.selfplay, config.training, config.gate
     jobs = f"about {selfplay.job_ms / 1_000:.0f} s" if selfplay.job_ms else f"{selfplay.games_per_job} games"
@@ -83,7 +87,7 @@ def describe_sizes(config: GameConfig) -> str:
     )
 
 
-def _round_up_games(games: float) -> int:
+def _round_up_to_two_significant_digits(games: float) -> int:
     """Round a number of games up to two significant digits."""
     unit = int(10 ** max(len(str(int(games))) - 2, 0))
     return math.ceil(games / unit) * unit

@@ -16,7 +16,7 @@ Tables = Mapping[str, Mapping[str, Any]]
 STATEFUL_STAGES = ("initial", "training")
 
 
-def order_stages_after_training(tables: Tables, fixed_names: Collection[str]) -> list[str]:
+def sort_post_training_stages(tables: Tables, fixed_names: Collection[str]) -> list[str]:
     """Return the stages that set `after`, in the order in which they run. Raises ValueError."""
     followers: dict[str, str] = {}
     for name, table in tables.items():
@@ -116,7 +116,9 @@ def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mappi
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
 
 
-def warn_about_newer_placeholders(name: str, program: Template, params: Collection[str], level: int) -> Iterator[str]:
+def iter_unsupported_placeholder_warnings(
+    name: str, program: Template, params: Collection[str], level: int
+) -> Iterator[str]:
     """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
     if later := templates.find_placeholders_unsupported_at_level(program, params, level):
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)

@@ -24,9 +24,9 @@ from executors.machine.cgroups import count_usable_cores
 from executors.tracking.recorder import find_curve_names
 from executors.types import Progress
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
-from ringrift_cluster.projects.passed_trials import PassedTrials
+from ringrift_cluster.projects.passed_trials import TrialResultCache
 from ringrift_cluster.projects.trial_files import (
-    StageFile,
+    TrialOutputFile,
     list_training_stages,
     list_trial_output_files,
     select_main_output_path,
@@ -57,7 +57,7 @@ class StageResult(Struct, frozen=True):
     #: The main output: the model, the first games file, or else the first file.
     file: str = ""
     #: All outputs, in order.
-    outputs: tuple[StageFile, ...] = ()
+    outputs: tuple[TrialOutputFile, ...] = ()
     #: Whether this is the result of an earlier attempt, which was not repeated because nothing had changed.
     reused: bool = False
     #: The names of the loss curves that the training stage reported. None for other stages.
@@ -86,7 +86,7 @@ def try_stages(
     interrupted: Callable[[], bool] = lambda: False,
     observer: TrialObserver = TrialObserver(),
     cores: int | None = None,
-    passed: PassedTrials | None = None,
+    passed: TrialResultCache | None = None,
 ) -> Iterator[StageResult]:
     """Yield each stage's trial result, stopping at the first failure.
 
@@ -94,7 +94,7 @@ def try_stages(
     needs only the initial model, so it is tried even if a later stage fails, and runs in parallel with the other stages
     if there is more than one CPU core. A trial that has a record in `passed` is not repeated.
     """
-    outputs: dict[str, tuple[StageFile, ...]] = {}
+    outputs: dict[str, tuple[TrialOutputFile, ...]] = {}
     selfplay_counts: dict[str, int] = {}
 
     def run_stage_trial(stage: ProjectStage) -> StageResult:
@@ -105,22 +105,22 @@ def try_stages(
                 *select_paths_by_kind(outputs["selfplay"], RECORDS),
                 *select_paths_by_kind(outputs["selfplay"], "games"),
             )[0]
-            return _try_show_stage(stage, program, games, key, place, run=run, interrupted=interrupted)
+            return _trial_run_game_viewer_command(stage, program, games, key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
             model = Path(select_main_output_path("initial", outputs["initial"]))
-            return _try_play_stage(stage, program, model, key, place, run=run)
+            return _trial_run_play_command(stage, program, model, key, place, run=run)
         params, inputs = build_trial_params(stage, selfplay_counts), select_stage_input_files(stage, project, outputs)
         if project.evaluation_only:
             params = {"a": "current", "b": "current", **params}  # There is no model to play.
         record = passed.build_record_file_name(stage, params, inputs) if passed and run else ""
-        if passed and record and (earlier := _decode_earlier_result(passed.read_record(record))):
+        if passed and record and (earlier := _decode_cached_trial_result(passed.read_record(record))):
             return earlier
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
                 empty_file = str(_create_empty_file(place / f"{stage.name}.made"))
-                files = tuple(StageFile(empty_file, kind) for kind in _list_expected_output_kinds(stage))
+                files = tuple(TrialOutputFile(empty_file, kind) for kind in _list_expected_output_kinds(stage))
                 # Check only built-in projects: a user's command might ignore `--help` and start working.
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
@@ -180,7 +180,7 @@ def try_stages(
             yield evaluation_future.result() if evaluation_future else run_and_record_trial(evaluation)
 
 
-def _decode_earlier_result(record: bytes | None) -> StageResult | None:
+def _decode_cached_trial_result(record: bytes | None) -> StageResult | None:
     """Decode the record of a passed trial. Return None if it is unreadable or one of its outputs has been deleted."""
     try:
         result = msgspec.json.decode(record or b"", type=StageResult)
@@ -197,7 +197,7 @@ def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:
     ]
 
 
-def _try_show_stage(
+def _trial_run_game_viewer_command(
     stage: ProjectStage,
     program: Template,
     games: Path,
@@ -221,7 +221,7 @@ def _try_show_stage(
     return StageResult(stage.name, stage.template, "", seconds, {"positions": len(positions)}, file=str(games))
 
 
-def _try_play_stage(
+def _trial_run_play_command(
     stage: ProjectStage, program: Template, model: Path, key: str, place: Path, *, run: bool
 ) -> StageResult:
     """Try the `play` stage by letting the model play the first moves of a game against itself."""

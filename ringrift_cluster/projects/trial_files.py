@@ -19,7 +19,7 @@ from statemachine.work import chains
 MAX_NAMES = 3
 
 
-class StageFile(Struct, frozen=True):
+class TrialOutputFile(Struct, frozen=True):
     """A file or directory that a trial run produced. `path` is absolute."""
 
     path: str
@@ -27,14 +27,14 @@ class StageFile(Struct, frozen=True):
 
 
 #: The outputs of each stage that has been tried.
-Outputs = Mapping[str, Sequence[StageFile]]
+Outputs = Mapping[str, Sequence[TrialOutputFile]]
 
 
-def list_trial_output_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[StageFile, ...]:
+def list_trial_output_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[TrialOutputFile, ...]:
     """Return the outputs of a trial run, including its training state."""
-    files = [StageFile(str(job_dir / "out" / output.path), output.kind) for output in report.outputs]
+    files = [TrialOutputFile(str(job_dir / "out" / output.path), output.kind) for output in report.outputs]
     if stage.program.state and directory_archive.has_files(job_dir / STATE_DIR):
-        files.append(StageFile(str(job_dir / STATE_DIR), TRAINING_STATE))
+        files.append(TrialOutputFile(str(job_dir / STATE_DIR), TRAINING_STATE))
     return tuple(files)
 
 
@@ -44,11 +44,11 @@ def list_training_stages(project: Project) -> Sequence[ProjectStage]:
     return () if project.evaluation_only else project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
 
 
-def select_paths_by_kind(files: Sequence[StageFile], kind: str) -> list[Path]:
+def select_paths_by_kind(files: Sequence[TrialOutputFile], kind: str) -> list[Path]:
     return [Path(file.path) for file in files if file.kind == kind]
 
 
-def select_main_output_path(stage: str, files: Sequence[StageFile]) -> str:
+def select_main_output_path(stage: str, files: Sequence[TrialOutputFile]) -> str:
     """Return the newest model of a stage or, if there is none, its first games file or its first output."""
     if models := select_paths_by_kind(files, "model"):
         return str(models[-1])
@@ -89,7 +89,7 @@ def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
         read = {*select_stage_input_files(reader, project, outputs).values()} if reader else {*models}
         unread = [Path(f.path) for f in files if f.kind not in (RECORDS, TRAINING_STATE) and Path(f.path) not in read]
         if unread:
-            advice = _advise_on_unread_outputs(name, reader)
+            advice = _build_hint_for_unused_outputs(name, reader)
             yield f"warning: no stage reads {_format_file_names(unread)} of [{name}]; {advice}"
         if len(models) > 1:
             yield (
@@ -105,7 +105,7 @@ def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
         yield "warning: [training] left no file in {state}, so every training job starts without state"
 
 
-def _advise_on_unread_outputs(name: str, reader: ProjectStage | None) -> str:
+def _build_hint_for_unused_outputs(name: str, reader: ProjectStage | None) -> str:
     if name == "selfplay":
         return "training reads only the kind `games`, and files of the kind `records` can be viewed"
     if reader is not None:

@@ -17,7 +17,7 @@ from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCa
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
-from ringrift_cluster.config.members import voter_count_warning, voter_urls_from_state
+from ringrift_cluster.config.members import build_voter_count_warning, voter_urls_from_state
 from ringrift_cluster.protocol.base import build_response
 from ringrift_cluster.protocol.problems import Problem, read_problem
 from ringrift_cluster.protocol.voters import (
@@ -159,7 +159,7 @@ def _require_leader(call: RequestContext) -> Replica:
 
 def _build_voter_change_response(configuration: VoterConfiguration) -> VotersChanged:
     names = sorted(configuration.names)
-    return VotersChanged(names, configuration.index, voter_count_warning(len(names)))
+    return VotersChanged(names, configuration.index, build_voter_count_warning(len(names)))
 
 
 REQUEST_TIMEOUT_S = 10.0

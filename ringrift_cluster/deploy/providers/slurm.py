@@ -60,7 +60,7 @@ class SlurmError(Exception):
     """The configuration or the request is invalid, or a Slurm command failed."""
 
 
-class PilotType(Struct, frozen=True, forbid_unknown_fields=True):
+class SlurmMachineTypeConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """A `[types.NAME]` table. The fields are described in slurm.toml."""
 
     time: str
@@ -92,7 +92,7 @@ class _SbatchOptionParser(argparse.ArgumentParser):
         raise SlurmError(f"invalid `sbatch` options: {message}")
 
 
-def parse_seconds(field: str, text: str) -> int:
+def parse_duration(field: str, text: str) -> int:
     """Parse a duration such as `8h`, `1h30m` or Slurm's `[DAYS-]HH:MM:SS`."""
     compact = "".join(text.lower().split())
     if match := re.fullmatch(r"(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])", compact):
@@ -104,7 +104,7 @@ def parse_seconds(field: str, text: str) -> int:
     return seconds
 
 
-def split_option_words(options: tuple[str, ...]) -> list[str]:
+def split_options_into_argv(options: tuple[str, ...]) -> list[str]:
     """Return command-line arguments, splitting entries such as "--partition gpu" as a shell would."""
     words: list[str] = []
     try:
@@ -132,7 +132,7 @@ def count_gpus(specification: str) -> int:
     return sum(int(count) if count.isdecimal() else 1 for count in counts)
 
 
-def describe_machine_type(name: str, pilot: PilotType) -> dict[str, Any]:
+def build_machine_type_entry(name: str, pilot: SlurmMachineTypeConfig) -> dict[str, Any]:
     """Validate a type and return its entry for `types`. Resources default to what the `sbatch` options request."""
     parser = _SbatchOptionParser(add_help=False, allow_abbrev=False)
     for flags in RESERVED_OPTIONS:
@@ -142,15 +142,15 @@ def describe_machine_type(name: str, pilot: PilotType) -> dict[str, Any]:
     for flags in (("--mem",), ("--mem-per-cpu",), ("--mem-per-gpu",), ("--gres",), ("--nodes", "-N")):
         parser.add_argument(*flags, default="")
     parser.add_argument("--gpus", "--gpus-per-node", "--gpus-per-task", "-G", default="")
-    options, _ = parser.parse_known_args(split_option_words(pilot.sbatch))
+    options, _ = parser.parse_known_args(split_options_into_argv(pilot.sbatch))
     for (flag, *_), reason in RESERVED_OPTIONS.items():
         if getattr(options, flag) is not None:
             raise SlurmError(f"`sbatch` must not contain {flag}; {reason}")
     if options.nodes not in ("", "1", "1-1"):
         raise SlurmError(f"--nodes is {options.nodes}, but a pilot uses one node; raise `max_running` instead")
-    split_option_words(pilot.serve)
-    parse_seconds("idle", pilot.idle)
-    if not 2 <= parse_seconds("handover", pilot.handover) <= parse_seconds("time", pilot.time) / 2:
+    split_options_into_argv(pilot.serve)
+    parse_duration("idle", pilot.idle)
+    if not 2 <= parse_duration("handover", pilot.handover) <= parse_duration("time", pilot.time) / 2:
         raise SlurmError(f"`handover` is {pilot.handover!r}; expected at least 2s and at most half of `time`")
     gres = ",".join(entry for entry in options.gres.split(",") if entry.partition(":")[0] == "gpu")
     gpus = count_gpus(options.gpus or gres) if pilot.gpus is None else pilot.gpus
@@ -173,15 +173,15 @@ def describe_machine_type(name: str, pilot: PilotType) -> dict[str, Any]:
     }
 
 
-def load_config(path: Path) -> tuple[dict[str, PilotType], Path]:
+def load_config(path: Path) -> tuple[dict[str, SlurmMachineTypeConfig], Path]:
     """Read and validate the configuration file. Return the machine types and the log directory."""
     place, types = str(path), {}
     try:
         config = msgspec.convert(files.parse_toml(files.read(path)), SlurmProviderConfig)
         for name, table in config.types.items():
             place = f"{path}, [types.{name}]"
-            types[name] = msgspec.convert(table, PilotType)
-            describe_machine_type(name, types[name])
+            types[name] = msgspec.convert(table, SlurmMachineTypeConfig)
+            build_machine_type_entry(name, types[name])
     except OSError as error:
         raise SlurmError(f"cannot read {path}: {error.strerror}") from error
     except (files.InvalidTextError, msgspec.ValidationError, SlurmError) as error:
@@ -215,7 +215,7 @@ def run_slurm_command(*command: str, script: str = "") -> str:
     return result.stdout
 
 
-def list_pilots() -> list[dict[str, str]]:
+def list_worker_batch_jobs() -> list[dict[str, str]]:
     """Return the unfinished pilots of the current user."""
     output = run_slurm_command(
         "squeue", "--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%i|%T|%r|%j"
@@ -228,25 +228,25 @@ def list_pilots() -> list[dict[str, str]]:
     ]
 
 
-def build_batch_script(pilot: PilotType, request: dict[str, Any], ca_file: Path | None = None) -> str:
+def build_batch_script(pilot: SlurmMachineTypeConfig, request: dict[str, Any], ca_file: Path | None = None) -> str:
     """Return a pilot's batch script. The node replaces the shell, so that it receives Slurm's signals."""
     command = [sys.executable, "-m", "ringrift_cluster", "serve", "--ephemeral", "--port", "0"]
     command += ["--node-id", request["name"], "--cluster", ",".join(request["cluster"])]
-    command += ["--exit-when-idle", str(parse_seconds("idle", pilot.idle))]
-    command += ["--handover-s", str(parse_seconds("handover", pilot.handover))]
+    command += ["--exit-when-idle", str(parse_duration("idle", pilot.idle))]
+    command += ["--handover-s", str(parse_duration("handover", pilot.handover))]
     command += ["--labels", ",".join(pilot.labels)] if pilot.labels else []
     command += ["--tls-ca", str(ca_file)] if ca_file else []
     token = request.get("join_token")
     cpu_slots = '"${SLURM_CPUS_ON_NODE:-1}"' if pilot.cpu_slots is None else pilot.cpu_slots
     scratch = re.sub(r"^~(?=/|$)", "$HOME", pilot.scratch).replace('"', r"\"")
-    extra_options = shlex.join(split_option_words(pilot.serve))
+    extra_options = shlex.join(split_options_into_argv(pilot.serve))
     lines = [
         "#!/bin/bash",
         # Slurm does not set the variable for a job without GPUs. The empty value hides the GPUs of other jobs.
         'granted_gpus="${CUDA_VISIBLE_DEVICES-}"',
         # The granted time can be shorter than the requested time. SLURM_JOB_END_TIME exists since Slurm 23.02.
         'ends_at="${SLURM_JOB_END_TIME:-$(SLURM_TIME_FORMAT=%s squeue -h -j "$SLURM_JOB_ID" -o %e)}"',
-        f"[[ $ends_at =~ ^[0-9]+$ ]] || ends_at=$(( $(date +%s) - SECONDS + {parse_seconds('time', pilot.time)} ))",
+        f"[[ $ends_at =~ ^[0-9]+$ ]] || ends_at=$(( $(date +%s) - SECONDS + {parse_duration('time', pilot.time)} ))",
         # The profile defines the `module` command.
         *(["[ ! -r /etc/profile ] || . /etc/profile"] if pilot.setup else []),
         "set -e",
@@ -261,7 +261,7 @@ def build_batch_script(pilot: PilotType, request: dict[str, Any], ca_file: Path 
     return "\n".join(lines) + "\n"
 
 
-def store_certificate(directory: Path, certificate: str) -> Path:
+def store_ca_certificate(directory: Path, certificate: str) -> Path:
     """Store the CA certificate under a name that depends on its content, so that queued pilots keep their copy."""
     content = certificate.encode()
     path = directory / f"ca-{hashlib.sha256(content).hexdigest()[:16]}.crt"
@@ -272,7 +272,7 @@ def store_certificate(directory: Path, certificate: str) -> Path:
     return path
 
 
-def submit_pilot(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
+def submit_worker_batch_job(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
     """Submit a pilot. The script is passed on standard input, because it contains the join token."""
     types, log_dir = load_config(config_path)
     name, pilot = request["name"], types.get(request["type"])
@@ -280,12 +280,15 @@ def submit_pilot(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
         return {"sold_out": f"{config_path} has no type {request['type']!r}; its types are {', '.join(types)}"}
     try:
         log_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        ca_file = store_certificate(log_dir, request["tls_ca"]) if request.get("tls_ca") else None
+        ca_file = store_ca_certificate(log_dir, request["tls_ca"]) if request.get("tls_ca") else None
     except OSError as error:
         raise SlurmError(f"cannot write to {log_dir}: {error.strerror}; change `log_dir`") from error
     command = ["sbatch", "--parsable", "--requeue", "--nodes=1", f"--chdir={log_dir}", "--open-mode=append"]
     command += [f"--job-name={name}", f"--output={str(log_dir).replace('%', '%%')}/{name}.log"]
-    command += [f"--time={math.ceil(parse_seconds('time', pilot.time) / 60)}", *split_option_words(pilot.sbatch)]
+    command += [
+        f"--time={math.ceil(parse_duration('time', pilot.time) / 60)}",
+        *split_options_into_argv(pilot.sbatch),
+    ]
     try:
         output = run_slurm_command(*command, script=build_batch_script(pilot, request, ca_file))
     except SlurmError as error:
@@ -299,9 +302,9 @@ def submit_pilot(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
     return {"name": name, "id": job_ids[-1], "state": "queued"}
 
 
-def cancel_pilot(machine: dict[str, str]) -> None:
+def cancel_worker_batch_job(machine: dict[str, str]) -> None:
     """Cancel a pilot. The job's owner and name must match too, because Slurm reuses job IDs."""
-    for pilot in list_pilots():
+    for pilot in list_worker_batch_jobs():
         if pilot["name"] == machine["name"] and machine.get("id", "") in ("", pilot["id"]):
             run_slurm_command("scancel", "--quiet", f"--name={pilot['name']}", pilot["id"])
 
@@ -311,14 +314,16 @@ def main(arguments: list[str]) -> None:
     try:
         match arguments:
             case [path, "types"]:
-                response = [describe_machine_type(*entry) for entry in load_config(Path(path).expanduser())[0].items()]
+                response = [
+                    build_machine_type_entry(*entry) for entry in load_config(Path(path).expanduser())[0].items()
+                ]
             case [path, "create"]:
-                response = submit_pilot(Path(path).expanduser(), json.load(sys.stdin))
+                response = submit_worker_batch_job(Path(path).expanduser(), json.load(sys.stdin))
             # These operations do not read the configuration, so that an error in it cannot keep pilots running.
             case [_, "list"]:
-                response = list_pilots()
+                response = list_worker_batch_jobs()
             case [_, "destroy"]:
-                cancel_pilot(json.load(sys.stdin))
+                cancel_worker_batch_job(json.load(sys.stdin))
             case _:
                 sys.exit(USAGE)
     except SlurmError as error:

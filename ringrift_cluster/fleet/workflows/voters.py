@@ -15,11 +15,11 @@ from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import (
     Member,
     SettingsError,
+    build_voter_count_warning,
     format_host_port,
     is_loopback,
     parse_member,
     parse_voter_list,
-    voter_count_warning,
 )
 from ringrift_cluster.fleet.certificate_files import VOTER_DAYS, issue_node_certificate, read_key_pair
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
@@ -203,7 +203,7 @@ def add_or_replace_voter(
     renew_browser_certificate(runner.reporter, cluster_files, authority)
     names = [parse_member(entry).id for entry in entries]
     runner.reporter.report_result({"voters": names}, f"voters: {', '.join(names)}")
-    if warning := voter_count_warning(len(names)):
+    if warning := build_voter_count_warning(len(names)):
         runner.reporter.report_notice(f"! {warning}")
     if replaced_name:
         runner.reporter.report_notice(

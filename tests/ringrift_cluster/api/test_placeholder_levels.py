@@ -7,7 +7,7 @@ import pytest
 from executors.jobs import templates
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.admission.work import validate_item_against_template
-from ringrift_cluster.projects.stage_layout import warn_about_newer_placeholders
+from ringrift_cluster.projects.stage_layout import iter_unsupported_placeholder_warnings
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -27,10 +27,10 @@ def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
     assert name in validate_item_against_template(cluster.state, add_work("w"))
     assert not validate_item_against_template(cluster.state, add_work("w", params={name: "1"}))
     assert not validate_item_against_template(cluster.state, add_work("w", template="other"))
-    assert name in "".join(warn_about_newer_placeholders("training", program, (), 3))
+    assert name in "".join(iter_unsupported_placeholder_warnings("training", program, (), 3))
     assert not [
-        *warn_about_newer_placeholders("training", program, (name,), 3),
-        *warn_about_newer_placeholders("training", program, (), 4),
+        *iter_unsupported_placeholder_warnings("training", program, (name,), 3),
+        *iter_unsupported_placeholder_warnings("training", program, (), 4),
     ]
     cluster.apply_steps(RaiseFeatureLevel(4))
     assert not validate_item_against_template(cluster.state, add_work("w"))

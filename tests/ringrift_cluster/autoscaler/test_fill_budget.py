@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.budget import compute_sustainable_hourly_cost, is_short_of_money
+from ringrift_cluster.autoscaler.budget import compute_sustainable_hourly_cost, is_budget_nearly_exhausted
 from ringrift_cluster.autoscaler.costs import HOUR_MS
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
@@ -121,4 +121,4 @@ def test_machines_at_the_sustainable_rate_never_exhaust_a_budget(budget, offset_
     state: Any = SimpleNamespace(now_ms=800 * HOUR_MS + offset_ms)
     rentals = Rentals({"r": Rental("big", rate, 800 * HOUR_MS)}, dict.fromkeys(range(800), rate * HOUR_MS))
     assert rate == 100
-    assert not is_short_of_money(state, policy, {}, rentals)
+    assert not is_budget_nearly_exhausted(state, policy, {}, rentals)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.costs import (
     DAY_MS,
     HOUR_MS,
-    ProviderReport,
+    ProviderMachineListing,
     RentalCosts,
     compute_rental_costs,
     update_rentals,
@@ -118,9 +118,11 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
     )
     rentals, state = Rentals(), cluster.state
     for count in minutes:
-        rentals = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": cents}))
+        rentals = update_rentals(
+            rentals, state, Autoscaling(), "c", ProviderMachineListing({"r": 1}, (), {"small": cents})
+        )
         state.cluster = replace(state.cluster, clock_ms=state.now_ms + count * 60_000)
-    gone = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
+    gone = update_rentals(rentals, state, Autoscaling(), "c", ProviderMachineListing({}, {"r"}, {}))
     exact = -(-cents * sum(minutes) // 60)
     assert gone.machines["r"].gone
     assert compute_rental_costs(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
@@ -132,11 +134,13 @@ def test_a_price_that_rises_counts_from_then_on():
     cluster = given(
         RaiseFeatureLevel(3), change_setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000)))
     )
-    rentals = update_rentals(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
+    rentals = update_rentals(
+        Rentals(), cluster.state, Autoscaling(), "c", ProviderMachineListing({"r": 1}, (), {"small": 10})
+    )
     cluster.advance_time(HOUR_MS)
     for price in (30, 20):
         rentals = update_rentals(
-            rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price})
+            rentals, cluster.state, Autoscaling(), "c", ProviderMachineListing({"r": 1}, (), {"small": price})
         )
     cluster.advance_time(HOUR_MS)
     assert compute_rental_costs(rentals, cluster.now_ms).day == 40

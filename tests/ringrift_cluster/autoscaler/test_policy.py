@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
-from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory, decide_scaling
+from ringrift_cluster.autoscaler.policy import InMemoryScalingState, ScalingDecision, decide_scaling
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
@@ -53,7 +53,7 @@ def decided(
 ) -> ScalingDecision:
     now = cluster.state.now_ms
     idle = dict.fromkeys(cluster.state.machines(), now - idle_ms)
-    return decide_scaling(cluster.state, policy, OFFERS, ScalingMemory(idle, now - ended_ms, rentals))
+    return decide_scaling(cluster.state, policy, OFFERS, InMemoryScalingState(idle, now - ended_ms, rentals))
 
 
 def types(decision: ScalingDecision) -> list[str]:

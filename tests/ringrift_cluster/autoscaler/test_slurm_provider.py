@@ -47,13 +47,13 @@ def config(folder: Path, **fields: Any) -> Path:
     ],
 )
 def test_resources_follow_from_the_sbatch_options(sbatch, resources):
-    described = slurm.describe_machine_type("t", slurm.PilotType("1h", tuple(sbatch)))
+    described = slurm.build_machine_type_entry("t", slurm.SlurmMachineTypeConfig("1h", tuple(sbatch)))
     assert (described["cpu_slots"], described["ram_gb"], described["gpus"]) == resources
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("8h", 28_800), ("1H 30m", 5_400), ("1.5m", 90), ("1-00:00:05", 86_405)])
 def test_durations(text, seconds):
-    assert slurm.parse_seconds("time", text) == seconds
+    assert slurm.parse_duration("time", text) == seconds
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_durations(text, seconds):
 )
 def test_an_invalid_configuration_names_its_type_and_field_and_submits_nothing(commands, fields, named):
     with pytest.raises(slurm.SlurmError, match=rf"types\.t.*{named}"):
-        slurm.submit_pilot(config(commands, **fields), REQUEST)
+        slurm.submit_worker_batch_job(config(commands, **fields), REQUEST)
     assert not (commands / "sbatch.calls").exists()
 
 
@@ -88,7 +88,7 @@ def test_the_example_configuration_is_valid(capsys):
 
 def test_secrets_reach_neither_the_arguments_nor_the_environment_of_sbatch(commands, monkeypatch):
     monkeypatch.setenv("RINGRIFT_AUTH_TOKEN", "root-s3cret")
-    assert slurm.submit_pilot(config(commands), REQUEST)["id"] == "7"
+    assert slurm.submit_worker_batch_job(config(commands), REQUEST)["id"] == "7"
     assert "s3cret" not in (commands / "sbatch.calls").read_text() + (commands / "sbatch.env").read_text()
 
 
@@ -98,7 +98,7 @@ def test_the_script_passes_on_the_grant_even_if_the_setup_changes_it(commands, m
     node.write_text('#!/bin/sh\necho "[$CUDA_VISIBLE_DEVICES] $RINGRIFT_JOIN_TOKEN $TMPDIR"; echo "$@"')
     node.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(node))
-    pilot = slurm.PilotType("1h", setup=("export CUDA_VISIBLE_DEVICES=0,1,2", "set -x"), scratch="~/a b")
+    pilot = slurm.SlurmMachineTypeConfig("1h", setup=("export CUDA_VISIBLE_DEVICES=0,1,2", "set -x"), scratch="~/a b")
     variables = {"HOME": str(commands), "SLURM_JOB_END_TIME": "99"} | ({"CUDA_VISIBLE_DEVICES": grant} if grant else {})
     script = slurm.build_batch_script(pilot, REQUEST)
     result = subprocess.run(["bash", "-c", script], env=variables, capture_output=True, text=True, check=True)
@@ -110,10 +110,10 @@ def test_the_script_passes_on_the_grant_even_if_the_setup_changes_it(commands, m
 
 def test_only_an_explicit_refusal_is_reported_as_sold_out(commands):
     (commands / "sbatch.error").write_text("QOSMaxSubmitJobPerUserLimit\nJob violates accounting/QOS policy")
-    assert "QOSMaxSubmitJobPerUserLimit" in slurm.submit_pilot(config(commands), REQUEST)["sold_out"]
+    assert "QOSMaxSubmitJobPerUserLimit" in slurm.submit_worker_batch_job(config(commands), REQUEST)["sold_out"]
     (commands / "sbatch.error").write_text("Socket timed out on send/recv operation")
     with pytest.raises(slurm.SlurmError):
-        slurm.submit_pilot(config(commands), REQUEST)
+        slurm.submit_worker_batch_job(config(commands), REQUEST)
 
 
 def test_the_listing_has_the_unfinished_pilots_of_this_user(commands, monkeypatch):
@@ -121,7 +121,7 @@ def test_the_listing_has_the_unfinished_pilots_of_this_user(commands, monkeypatc
     states = ("PENDING", "RUNNING", "COMPLETING", "SUSPENDED", "NEW_STATE", "TIMEOUT")
     rows = [f"{number}|{state}|None|rented-c-{number}" for number, state in enumerate(states)]
     (commands / "squeue.out").write_text("\n".join(["Welcome", *rows, "9|RUNNING|None|thesis|rented-"]))
-    assert [pilot["state"] for pilot in slurm.list_pilots()] == ["queued", *["running"] * 4]
+    assert [pilot["state"] for pilot in slurm.list_worker_batch_jobs()] == ["queued", *["running"] * 4]
     assert f"--user={os.getuid()}" in (commands / "squeue.calls").read_text()
     assert "SQUEUE_PARTITION" not in (commands / "squeue.env").read_text()
 
@@ -147,5 +147,5 @@ def test_a_failed_squeue_is_not_an_empty_listing(commands):
 def test_destroy_cancels_only_an_unfinished_pilot_with_that_name_and_id(commands, name, job_id, cancelled):
     (commands / "squeue.out").write_text("1|RUNNING||rented-c-1\n2|RUNNING||thesis\n3|COMPLETED||rented-c-3\n")
     (commands / "scancel.calls").touch()
-    slurm.cancel_pilot({"name": name, "id": job_id})
+    slurm.cancel_worker_batch_job({"name": name, "id": job_id})
     assert [line.split()[-1] for line in (commands / "scancel.calls").read_text().splitlines()] == cancelled

@@ -18,7 +18,7 @@ from ringrift_cluster.config.derived_config import (
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_node_id
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.shell_fallbacks import resolve_shell_fallbacks
+from ringrift_cluster.config.shell_fallbacks import resolve_cli_environment_fallbacks
 from tests.support.messages import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"
@@ -413,7 +413,7 @@ def test_a_token_of_blanks_alone_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
 def test_node_with_a_token_ignores_the_user_token_in_the_environment(given, joined):
     settings = load_node_settings({**given, "tls_ca": "own.crt"})
     for name in ("RINGRIFT_AUTH_TOKEN", "RINGRIFT_AUTH_TOKEN_FILE"):
-        found = resolve_shell_fallbacks(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
+        found = resolve_cli_environment_fallbacks(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
         assert (found.settings, found.root_token_variable) == ({}, "")
         about_token, about_authority = found.warnings
         assert mentions(about_token, name)

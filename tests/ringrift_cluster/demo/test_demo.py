@@ -18,16 +18,22 @@ from rich.console import Console
 
 from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.demo import DemoOptions, run_demo
-from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
+from ringrift_cluster.demo.cluster import (
+    PORTS_PER_NODE,
+    DemoClusterLayout,
+    DemoError,
+    NodeProcesses,
+    load_or_create_cluster_layout,
+)
 from ringrift_cluster.demo.session import _DemoSession
 from ringrift_cluster.demo.view import (
     ClusterSnapshot,
-    GameRate,
+    GameThroughputMeter,
     Json,
     format_run_summary,
+    get_untrained_and_champion_ratings,
     plot_rating_chart,
     render_screen,
-    untrained_and_champion_ratings,
 )
 from tests.support.messages import mentions
 from tests.support.node_processes import free_block
@@ -35,9 +41,9 @@ from tests.support.preloaded import Preloaded
 from tests.support.waiting import wait_until
 
 
-def plan(voters: int = 3, followers: int = 2) -> DemoPlan:
+def plan(voters: int = 3, followers: int = 2) -> DemoClusterLayout:
     """Return a plan with ports reserved for this test."""
-    return DemoPlan(free_block(PORTS_PER_NODE * (voters + followers)), voters, followers)
+    return DemoClusterLayout(free_block(PORTS_PER_NODE * (voters + followers)), voters, followers)
 
 
 def ranking(generation: int, elo: float, status: str) -> Json:
@@ -79,15 +85,15 @@ def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> ClusterSnap
 
 def test_a_second_start_in_the_same_directory_keeps_the_ports(tmp_path: Path) -> None:
     folder = tmp_path / "demo"
-    first = load_or_create_plan(folder, plan(), fresh=False)
-    again = load_or_create_plan(folder, DemoPlan(first.base_port + 1000, 5, 0), fresh=False)
+    first = load_or_create_cluster_layout(folder, plan(), fresh=False)
+    again = load_or_create_cluster_layout(folder, DemoClusterLayout(first.base_port + 1000, 5, 0), fresh=False)
     assert again == first
 
 
 def test_taken_ports_move_a_new_cluster_to_the_next_block(tmp_path: Path) -> None:
     wanted = plan()
     with socket.create_server(("127.0.0.1", wanted.base_port)):
-        made = load_or_create_plan(tmp_path / "demo", wanted, fresh=False)
+        made = load_or_create_cluster_layout(tmp_path / "demo", wanted, fresh=False)
     # Other programs may be using ports in the next block.
     blocks, beside = divmod(made.base_port - wanted.base_port, 100)
     assert blocks >= 1
@@ -172,7 +178,7 @@ def test_a_demo_that_differs_from_its_flags_says_so(
     resumed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     wanted = plan(1, 0)
-    made = DemoPlan(wanted.base_port + 100, 3 if resumed else 1, 0)
+    made = DemoClusterLayout(wanted.base_port + 100, 3 if resumed else 1, 0)
     if resumed:
         (tmp_path / "demo").mkdir()
         (tmp_path / "demo" / "cluster.json").touch()
@@ -187,7 +193,7 @@ def test_a_demo_that_differs_from_its_flags_says_so(
 
     monkeypatch.setattr("importlib.util.find_spec", lambda name: object())
     monkeypatch.setattr("ringrift_cluster.demo.session._DemoSession", Ended)
-    monkeypatch.setattr("ringrift_cluster.demo.session.load_or_create_plan", lambda *_: made)
+    monkeypatch.setattr("ringrift_cluster.demo.session.load_or_create_cluster_layout", lambda *_: made)
     options = DemoOptions(data_dir=tmp_path / "demo", voters=1, followers=0, base_port=wanted.base_port)
     assert run_demo(options) == 0
     said = capsys.readouterr().out
@@ -202,27 +208,27 @@ def test_fresh_never_empties_a_directory_that_is_not_its_own(tmp_path: Path) -> 
     (folder / "thesis.txt").write_text("years of work")
     for fresh in (True, False):
         with pytest.raises(DemoError):
-            load_or_create_plan(folder, plan(), fresh=fresh)
+            load_or_create_cluster_layout(folder, plan(), fresh=fresh)
     assert (folder / "thesis.txt").exists()
 
 
 def test_fresh_empties_what_an_earlier_start_made(tmp_path: Path) -> None:
     folder = tmp_path / "demo"
-    load_or_create_plan(folder, plan(), fresh=False)
+    load_or_create_cluster_layout(folder, plan(), fresh=False)
     (folder / "voter-1").mkdir()
-    load_or_create_plan(folder, plan(), fresh=True)
+    load_or_create_cluster_layout(folder, plan(), fresh=True)
     assert not (folder / "voter-1").exists()
 
 
 def test_the_rate_never_falls_below_zero_when_a_job_is_lost() -> None:
-    rate = GameRate()
+    rate = GameThroughputMeter()
     for n, (games, in_play) in enumerate([(100, 20), (100, 40), (100, 0), (164, 10)]):
         rate.add_sample(snapshot(games, in_play, at_s=10.0 * n))
     assert rate.per_second == pytest.approx((174 - 120) / 30)
 
 
 def test_the_gain_is_from_the_untrained_net_to_the_champion() -> None:
-    assert untrained_and_champion_ratings(snapshot()) == {"connect4_2p": (410.0, 900.0)}
+    assert get_untrained_and_champion_ratings(snapshot()) == {"connect4_2p": (410.0, 900.0)}
     text = format_run_summary(snapshot(5000), 300.0, [120.0, 250.0], ["voter-2 ended with signal 9"])
     assert mentions(text, "900 +490 120 250 1")
 
@@ -252,7 +258,7 @@ async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_l
         proposed = {"index": 1, "term": 1, "results": answers.pop(0)}
         return httpx.Response(200, stream=httpx.ByteStream(msgspec.msgpack.encode(proposed)))
 
-    session = _DemoSession(DemoOptions(), NodeProcesses(DemoPlan(50_000, 1, 0), tmp_path, 1), Console())
+    session = _DemoSession(DemoOptions(), NodeProcesses(DemoClusterLayout(50_000, 1, 0), tmp_path, 1), Console())
     session._progress.started_s = asyncio.get_running_loop().time()
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
         await session._apply_demo_settings(http)

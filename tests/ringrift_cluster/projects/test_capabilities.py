@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.capabilities import (
-    CapabilityTrials,
     ProjectCapabilities,
+    ProjectCapabilityDetector,
     adapt_project_pipeline,
     measure_command_speed,
 )
@@ -70,7 +70,9 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Pr
     found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "race_2p", sys.executable, place, run=True))
     assert not any(stage.problem for stage in stages), stages
-    trials = CapabilityTrials(found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver())
+    trials = ProjectCapabilityDetector(
+        found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver()
+    )
     return found, trials.detect_capabilities(["random"])
 
 

@@ -13,10 +13,10 @@ from ringrift_cluster.projects import manifest, stage_layout
 from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.manifest_schema import build_project_file_schema
-from ringrift_cluster.projects.passed_trials import PREFIX, PassedTrials
+from ringrift_cluster.projects.passed_trials import PREFIX, TrialResultCache
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
-from ringrift_cluster.projects.trial_files import StageFile, build_output_warnings
+from ringrift_cluster.projects.trial_files import TrialOutputFile, build_output_warnings
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
 
@@ -64,7 +64,7 @@ def load(place: Path, text: str = FILE, **scripts: str) -> Project:
 
 def tried(project: Project, place: Path) -> dict[str, StageResult]:
     place.mkdir()
-    passed = PassedTrials(project, project.checkout, "go_2p", place)
+    passed = TrialResultCache(project, project.checkout, "go_2p", place)
     results = try_stages(project, "go_2p", sys.executable, place, run=True, cores=2, passed=passed)
     return {result.stage: result for result in results}
 
@@ -119,7 +119,7 @@ def test_a_second_attempt_repeats_only_the_trials_that_a_fix_can_affect(tmp_path
 
     def record(**scripts: str) -> str:
         changed = load(tmp_path, **scripts)
-        return PassedTrials(changed, changed.checkout, "go_2p", tmp_path).build_record_file_name(
+        return TrialResultCache(changed, changed.checkout, "go_2p", tmp_path).build_record_file_name(
             changed.stages[0], {}, {}
         )
 
@@ -141,7 +141,9 @@ def test_unread_files_and_several_models_cause_warnings(tmp_path: Path) -> None:
         "training": {"ckpt": "weights", "state": "training-state"},
         "export": {"epoch_9": "model", "epoch_10": "model"},
     }
-    outputs = {stage: [StageFile(f"/{stage}/{name}", kind) for name, kind in names[stage].items()] for stage in names}
+    outputs = {
+        stage: [TrialOutputFile(f"/{stage}/{name}", kind) for name, kind in names[stage].items()] for stage in names
+    }
     log, data, models = build_output_warnings(project, outputs)
     assert mentions(log, "play.log [selfplay]")
     assert mentions(data, "data2.npz [shuffle] {each:data}")
@@ -180,7 +182,7 @@ def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, 
 def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Path, level: int) -> None:
     project = load(tmp_path, FILE)
     programs = {stage.name: stage.program for stage in project.stages}
-    outputs = {name: [StageFile("/games.pgn", "games")] if name == "evaluation" else [] for name in programs}
+    outputs = {name: [TrialOutputFile("/games.pgn", "games")] if name == "evaluation" else [] for name in programs}
     notes = [
         *build_output_warnings(project, outputs),
         *stage_layout.build_feature_level_notes(programs, level, ["games"]),

@@ -38,7 +38,7 @@ from ringrift_cluster.projects import (
     stage_layout,
     wizard,
 )
-from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
@@ -160,7 +160,7 @@ class _ProjectRegistration:
         self.configs = {key: manifest.build_game_config(self.project, key) for key in self.keys}
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
-        self._packed: PackedVersion | None = None
+        self._packed: PackedCodeVersion | None = None
 
     @property
     def python_path(self) -> str:
@@ -208,8 +208,10 @@ class _ProjectRegistration:
         evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
         notes += stage_layout.build_feature_level_notes(programs, self._level, evaluation_kinds)
         for stage in self.project.stages:
-            notes += stage_layout.warn_about_newer_placeholders(stage.name, stage.program, stage.params, self._level)
-        return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
+            notes += stage_layout.iter_unsupported_placeholder_warnings(
+                stage.name, stage.program, stage.params, self._level
+            )
+        return notes + [f"{key}: {sizing.summarize_pipeline_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write_settings(
         self,

@@ -21,7 +21,7 @@ from ringrift_cluster.projects import (
     passed_trials,
     stage_trials,
 )
-from ringrift_cluster.projects.capabilities import CapabilityTrials, ProjectCapabilities
+from ringrift_cluster.projects.capabilities import ProjectCapabilities, ProjectCapabilityDetector
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
@@ -56,7 +56,7 @@ def run_trials(
         trial_dir = Path(tempfile.mkdtemp(prefix=passed_trials.PREFIX))
         # A RingRift checkout is too large to compare, and its stages are known to work.
         has_manifest = (project.checkout / manifest.FILE).is_file()
-        passed = passed_trials.PassedTrials(project, checkout, keys[0], trial_dir) if run and has_manifest else None
+        passed = passed_trials.TrialResultCache(project, checkout, keys[0], trial_dir) if run and has_manifest else None
         with catch_termination_signals() as interrupted, start_trial_progress_printer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
                 observer.on_extra_trial_started(keys[0], f"{players} players")
@@ -77,7 +77,7 @@ def run_trials(
             if passed and not any(stage.problem for stage in stages):
                 passed.delete_records()
             if passed and not any(stage.problem for stage in stages) and not project.evaluation_only:
-                capability_trials = CapabilityTrials(
+                capability_trials = ProjectCapabilityDetector(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
                 )
                 capabilities = capability_trials.detect_capabilities(configs[keys[0]].gate.baselines)

@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import checkout_files, git_revisions, manifest, setting_changes
-from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
 from statemachine.settings.game_configs import GameConfig
@@ -46,7 +46,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
         settings = _read_settings(call.client)
     if not (name := _find_project_supporting_git_players(settings, config)):
         return [*players]
-    resolved, packed_commits = [], dict[str, PackedVersion]()
+    resolved, packed_commits = [], dict[str, PackedCodeVersion]()
     with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
         for player in players:
             reference, comma, options = player.removeprefix(GIT).partition(",")
@@ -78,7 +78,7 @@ def _find_project_supporting_git_players(settings: setting_changes.Settings, con
     return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 
-def _pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
+def _pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion:
     place.mkdir()
     try:
         packed = git_revisions.pack_commit(project, commit, place)
@@ -89,7 +89,7 @@ def _pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
     return packed
 
 
-def _register_missing_code_versions(client: Client, project: str, wanted: Sequence[PackedVersion]) -> None:
+def _register_missing_code_versions(client: Client, project: str, wanted: Sequence[PackedCodeVersion]) -> None:
     """Add the versions that the project lacks, without selecting them. Testing listed versions needs no admin scope."""
     for _ in wanted:
         # Read the list each time, because adding a version can drop the oldest, which may be another player.

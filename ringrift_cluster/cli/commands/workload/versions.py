@@ -15,7 +15,7 @@ from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.projects import checkout_files, setting_changes
-from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import Project
 from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, VersionView
@@ -25,7 +25,7 @@ from statemachine.work.project_versions import PROJECT
 MAX_NAMES_PER_CELL = 2
 
 
-def publish_code_version(client: Client, project: Project, packed: PackedVersion, settings: Settings) -> bool:
+def publish_code_version(client: Client, project: Project, packed: PackedCodeVersion, settings: Settings) -> bool:
     """Upload a code version and select it for new jobs. Return False if it was already selected.
 
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
