@@ -389,7 +389,7 @@ class Agent:
     async def _record_training_losses(self) -> None:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""
         last_repair_s = self._clock.boot_s()
-        repair_steps = recorder.repair_idle_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
+        repair_steps = recorder.repair_idle_event_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
             await asyncio.sleep(LOSS_POLL_INTERVAL_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:

@@ -77,7 +77,7 @@ def canonical_engine_name(engine: str) -> str:
 
 
 @lru_cache(1024)
-def find_program(argv: tuple[str, ...]) -> SelfplayProgram | None:
+def identify_selfplay_program(argv: tuple[str, ...]) -> SelfplayProgram | None:
     """Return the known program that a command line runs, or None."""
     return next((program for suffix, program in PROGRAMS.items() if any(text.endswith(suffix) for text in argv)), None)
 
@@ -90,7 +90,7 @@ def describe_unsupported_engine_error(
     Return an empty string if the engine is supported or the program is unknown. `templates_for_engine` returns the
     templates that support a given engine.
     """
-    program = find_program(argv)
+    program = identify_selfplay_program(argv)
     if program is None or not engine or program.translate_engine_name(engine) is not None:
         return ""
     name = canonical_engine_name(engine)
@@ -112,14 +112,14 @@ def get_program_preference_rank(program: SelfplayProgram) -> int:
 
 def translate_engine_name_in_params(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
     """Return the parameters with the engine name translated to the program's spelling."""
-    program = find_program(argv)
+    program = identify_selfplay_program(argv)
     word = program.translate_engine_name(params["engine"]) if program is not None and "engine" in params else None
     return params if word is None else {**params, "engine": word}
 
 
 def resolve_effective_engine_name(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Return the canonical name of the engine that a program uses with these parameters, or "" if it is unknown."""
-    program = find_program(argv)
+    program = identify_selfplay_program(argv)
     if "engine" in params:
         return canonical_engine_name(params["engine"])
     return next(iter(program.engines)) if program is not None and len(program.engines) == 1 else ""
@@ -127,6 +127,6 @@ def resolve_effective_engine_name(argv: tuple[str, ...], params: Mapping[str, st
 
 def get_heuristic_weight_arguments(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
     """Return the arguments that pass heuristic weights to a program, or an empty tuple if it does not use them."""
-    program = find_program(argv)
+    program = identify_selfplay_program(argv)
     uses_heuristic = resolve_effective_engine_name(argv, params) in ("heuristic", "mixed", "diverse")
     return program.weights if program is not None and uses_heuristic else ()

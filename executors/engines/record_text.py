@@ -19,7 +19,7 @@ _SGF_PART = re.compile(r"\\.|[][()]|[^][()\\]+|\\", re.DOTALL)
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
-def read_game(path: Path, number: int) -> Position | None:
+def read_game_as_text(path: Path, number: int) -> Position | None:
     """Return game `number`, counted from 1, as a text position, or None if the file is binary.
 
     Raises InvalidGameRecordError and OSError.

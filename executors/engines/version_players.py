@@ -22,7 +22,7 @@ TEMPLATE = "version-match"
 GROUPS = 5
 
 
-def versioned_player_name(model: str, version: str) -> str:
+def format_model_at_version_name(model: str, version: str) -> str:
     """Return the player name for a model that is run by the code version with the given digest."""
     return f"{model}@{ENGINE}{version[:DIGEST_PREFIX_LENGTH]}"
 
@@ -43,7 +43,7 @@ def extract_build_digest_prefix(participant: str) -> str:
     return strip_player_options(participant).removeprefix(BUILD) if participant.startswith(BUILD) else ""
 
 
-def version_match_template() -> Template:
+def build_version_match_job_template() -> Template:
     """Return the job template for matches between code versions. The node that runs the job fills in `sides`."""
     arguments = ("--sides", "{sides}", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--seed", "{seed}")
     return Template(

@@ -88,7 +88,7 @@ def _strip_volatile_fields(value: Any) -> Any:
     return [_strip_volatile_fields(element) for element in value] if isinstance(value, list) else value
 
 
-def duplicate_games_error(state: State, work: Work, moves: str) -> str:
+def describe_duplicate_games_error(state: State, work: Work, moves: str) -> str:
     """Return an error message if another completed work item produced the same games, or "" otherwise.
 
     The message lists the parameters that differed between the items, because they had no effect on the games.

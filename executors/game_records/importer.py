@@ -383,7 +383,7 @@ def _strip_npy_header(array: bytes) -> bytes:
     return array[10 + int.from_bytes(array[8:10], "little") :]
 
 
-def distribute_game_count(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
+def apportion_game_count_by_file_size(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
     """Distribute a job's remaining games over the game files that have no count, in proportion to their size."""
     uncounted = [output for output in outputs if output.kind == "games" and "games" not in output.counts]
     remaining_games = games - sum(output.counts.get("games", 0) for output in outputs if output.kind == "games")

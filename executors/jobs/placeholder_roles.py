@@ -80,7 +80,7 @@ def classify_template_placeholders(template: Template) -> MappingProxyType[str, 
 def _compute_placeholder_roles(
     argv: tuple[str, ...], result: tuple[str, ...], variables: tuple[str, ...], cwd: str
 ) -> MappingProxyType[str, Role]:
-    program = engine_modes.find_program(argv)
+    program = engine_modes.identify_selfplay_program(argv)
     arguments = (*argv, *result, *(program.weights if program is not None else ()))
     uses = [
         *_pair_texts_with_role(arguments, Role.VALUE),

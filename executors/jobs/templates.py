@@ -118,7 +118,7 @@ def used_parameter_names(template: Template) -> set[str]:
     names = {_strip_placeholder_modifiers(name) for name in _list_template_placeholders(template)}
     names.difference_update(BUILT_IN)
     names.update(template.defaults)
-    if engine_modes.find_program(template.argv):
+    if engine_modes.identify_selfplay_program(template.argv):
         names.add("engine")
     return names
 

@@ -116,7 +116,9 @@ def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
 
 
 def _parse_json_values(text: str, max_values: int | None) -> Iterator[Any]:
-    decoder = json.JSONDecoder(object_pairs_hook=_build_json_object, parse_constant=_reject_nan_or_infinity)
+    decoder = json.JSONDecoder(
+        object_pairs_hook=_build_dict_rejecting_key_conflicts, parse_constant=_reject_nan_or_infinity
+    )
     position = count = 0
     while position < len(text) or not count:
         if count == max_values:
@@ -133,7 +135,7 @@ def _count_whitespace_at_position(text: str, position: int) -> int:
     return len(match[0]) if match else 0
 
 
-def _build_json_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_dict_rejecting_key_conflicts(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     members: dict[str, Any] = {}
     for name, value in pairs:
         if members.setdefault(name, value) != value:

@@ -30,7 +30,7 @@ def is_loss_name(name: str) -> bool:
     return "loss" in name.lower() and _NO_LOSS.search(name) is None
 
 
-def detect_data_split(text: str) -> str:
+def detect_train_val_split(text: str) -> str:
     """Return the split that a name or label mentions (train, val, eval or test), or "" unless there is exactly one."""
     splits = {split for word in _SPLIT_WORD.findall(text) for split in _SPLITS if word.lower().startswith(split)}
     return splits.pop() if len(splits) == 1 else ""
@@ -43,12 +43,12 @@ def detect_data_split_from_path(path: str) -> str:
     labels = [part for part in file.parent.parts if _SPLIT_WORD.fullmatch(part) or "loss" in part.lower()]
     if "tfevents" not in file.name:
         labels.append(file.stem)
-    return next(filter(None, map(detect_data_split, reversed(labels))), "")
+    return next(filter(None, map(detect_train_val_split, reversed(labels))), "")
 
 
 def add_data_split_prefix(name: str, split: str) -> str:
     """Prefix a curve name with a split, unless the name has its own. Training losses need no prefix."""
-    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not detect_data_split(name) else name
+    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not detect_train_val_split(name) else name
 
 
 def strip_train_val_label(name: str) -> str:
@@ -58,4 +58,4 @@ def strip_train_val_label(name: str) -> str:
 
 def build_canonical_curve_key(name: str) -> str:
     """Return a key that is equal for all spellings of a curve. A loss without a split counts as a training loss."""
-    return f"{detect_data_split(name) or TRAIN}:{strip_train_val_label(name)}"
+    return f"{detect_train_val_split(name) or TRAIN}:{strip_train_val_label(name)}"

@@ -17,7 +17,7 @@ from executors.text import numbers
 from executors.tracking.curve_names import (
     SPLIT_WORDS,
     add_data_split_prefix,
-    detect_data_split,
+    detect_train_val_split,
     is_loss_name,
     normalize_curve_name,
 )
@@ -105,7 +105,7 @@ def flatten_multiline_reports(lines: Iterable[str]) -> Iterator[str]:
         yield " ".join(cells)
 
 
-def parse_line(line: str) -> LossReport | None:
+def parse_losses_from_line(line: str) -> LossReport | None:
     """Extract the losses from a printed line, or return None if it has none."""
     line = line[:MAX_LINE_CHARS]
     if not mentions_loss(line) or _RUN_SUMMARY in line:
@@ -124,7 +124,7 @@ def parse_line(line: str) -> LossReport | None:
     ]
     if not values and (split_list := _SPLIT_LIST.search(line)):
         parts += [part for part in _iter_named_numbers_in_line(_SPLIT_VALUE, line) if part[0] >= split_list.end()]
-    labels = [(match.start(), detect_data_split(match[0])) for match in _SPLIT_LABEL.finditer(line)]
+    labels = [(match.start(), detect_train_val_split(match[0])) for match in _SPLIT_LABEL.finditer(line)]
 
     def build_curve_name(start: int, name: str) -> str:
         return add_data_split_prefix(
@@ -166,7 +166,7 @@ def _parse_step_and_epoch_counters(line: str, first_loss_at: int) -> dict[str, i
     return counters
 
 
-def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
+def parse_losses_from_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
     """Extract the losses from a JSON Lines object or a table row, or return None if it has none.
 
     The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported. `split`
@@ -178,7 +178,9 @@ def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
     tag = next((leaves[key] for key in ("tag", "metric", "name") if isinstance(leaves.get(key), str)), None)
     if tag and "value" in leaves:
         leaves[tag] = leaves.pop("value")
-    split = next(filter(None, (detect_data_split(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split)
+    split = next(
+        filter(None, (detect_train_val_split(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split
+    )
     match_results = {
         key: count
         for key in ("win", "wins", "draw", "draws")
@@ -196,7 +198,7 @@ def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
 
 def parse_losses_from_regex_groups(groups: Mapping[str, str | None]) -> LossReport | None:
     """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
-    return parse_row({name: text for name, text in groups.items() if text})
+    return parse_losses_from_row({name: text for name, text in groups.items() if text})
 
 
 def _flatten_nested_values(
@@ -209,7 +211,7 @@ def _flatten_nested_values(
     for name, value in row.items():
         if isinstance(value, Mapping):
             if depth and name != "total":  # In a progress line, `total` holds target values.
-                yield from _flatten_nested_values(value, name, detect_data_split(name) or split, depth - 1)
+                yield from _flatten_nested_values(value, name, detect_train_val_split(name) or split, depth - 1)
         elif isinstance(name, str):
             leaf = f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name
             yield add_data_split_prefix(leaf, split) if _LOSS_WORD.search(leaf) else leaf, value

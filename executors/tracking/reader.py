@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from executors.tracking import tensorboard
 from executors.tracking.curve_names import strip_train_val_label
-from executors.tracking.recorder import FOLDER, run_folder
+from executors.tracking.recorder import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 
@@ -42,7 +42,9 @@ class LossFileReader:
         """
         merged: list[ScalarPoint] = []
         folders = (self._data_dir, *self._data_dir.glob("hosts/*"))
-        files = [path for folder in folders for path in run_folder(folder / FOLDER, config, work).glob("*tfevents*")]
+        files = [
+            path for folder in folders for path in get_run_directory(folder / FOLDER, config, work).glob("*tfevents*")
+        ]
         with self._lock:
             for path in sorted(files, key=lambda path: path.name):
                 if points := self._read_event_file(path):
@@ -77,12 +79,12 @@ def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[st
         by_name, key=lambda name: (strip_train_val_label(name) not in ("loss", "total_loss"), -len(by_name[name]))
     )
     return {
-        name: _build_loss_curve(name, downsample(by_name[name], max_points), points[0].at_s)
+        name: _build_loss_curve(name, downsample_loss_points(by_name[name], max_points), points[0].at_s)
         for name in sorted(shown[:MAX_CURVES])
     }
 
 
-def downsample(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:
+def downsample_loss_points(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:
     """Downsample points to a maximum count, keeping the first point and the last point of each equal step range."""
     if len(points) <= max_points:
         return list(points)

@@ -70,14 +70,14 @@ FOLDER = "losses"
 STATE = "losses.json"
 
 
-def run_name(config: str, work: str) -> str:
+def derive_training_run_name(config: str, work: str) -> str:
     """Return a work item's run name, such as g12 for the pipeline's item training-hex8_2p-g12-0."""
     return _escape_directory_name(work.removeprefix(f"training-{config}-").removesuffix("-0") or work)
 
 
-def run_folder(losses: Path, config: str, work: str) -> Path:
+def get_run_directory(losses: Path, config: str, work: str) -> Path:
     """Return a work item's run directory under the `losses` directory."""
-    return losses / _escape_directory_name(config or "other") / run_name(config, work)
+    return losses / _escape_directory_name(config or "other") / derive_training_run_name(config, work)
 
 
 def _escape_directory_name(name: str) -> str:
@@ -127,10 +127,10 @@ class LossRecorder:
         """Return a recorder for a job, or None if it is not a training job."""
         if assignment.job.work_type != "training":
             return None
-        run = run_folder(data_dir / FOLDER, assignment.job.config, assignment.job.work)
+        run = get_run_directory(data_dir / FOLDER, assignment.job.config, assignment.job.work)
         return cls(folder.path, run, assignment.template)
 
-    def note_inherited_files(self) -> None:
+    def exclude_losses_of_earlier_runs(self) -> None:
         """Exclude the losses of earlier runs in files that the program may extend. Call it before the program starts.
 
         A checkpoint's files are not excluded, because they belong to the same run. Blocks. Raises OSError.
@@ -210,7 +210,7 @@ class LossRecorder:
             return report.counters["step"]
         # In a file, the rows of each split may have their own step numbers. Printed reports are in time order.
         is_independent = report.counters and source not in (PROGRESS, *OUTPUT_LOGS)
-        split = curve_names.detect_data_split(" ".join(report.losses)) if is_independent else ""
+        split = curve_names.detect_train_val_split(" ".join(report.losses)) if is_independent else ""
         key = source if split in ("", curve_names.TRAIN) else f"{source}\n{split}"
         return self._state.steps.setdefault(key, StepCounter()).assign_next_step(report.counters, report.losses)
 
@@ -263,7 +263,7 @@ class LossRecorder:
             parsed_rows = (
                 _parse_table_rows(header, rows) if sources.is_csv_or_tsv_file(source) else _parse_json_rows(rows)
             )
-            reports = (losses.parse_row(row, split) for row in parsed_rows)
+            reports = (losses.parse_losses_from_row(row, split) for row in parsed_rows)
         yield from filter(None, reports)
 
     def _line_may_contain_loss(self, line: str) -> bool:
@@ -277,7 +277,7 @@ class LossRecorder:
             match = output_patterns.search_line_with_timeout(pattern, line)
             if match and (report := losses.parse_losses_from_regex_groups(match.groupdict())):
                 return report
-        return losses.parse_line(line)
+        return losses.parse_losses_from_line(line)
 
     def _read_event_file(self, source: str, split: str, ended: bool) -> Iterator[LossReport]:
         try:
@@ -380,10 +380,10 @@ class LossRecorder:
                 raise
 
 
-def find_curve_names(job_dir: Path, template: Template | None) -> list[str]:
+def find_loss_curve_names(job_dir: Path, template: Template | None) -> list[str]:
     """Return the names of the loss curves of a finished program that no node has recorded, such as a trial run."""
     with TemporaryDirectory(prefix="ringrift-losses-") as folder:
-        run = run_folder(Path(folder), "", "trial")
+        run = get_run_directory(Path(folder), "", "trial")
         LossRecorder(job_dir, run, template).record_new_losses(0.0, ended=True)
         points = [point for file in run.glob("*") for point in tensorboard.decode_points(file.read_bytes())[0]]
     (job_dir / STATE).unlink(missing_ok=True)
@@ -439,7 +439,7 @@ def delete_oldest_runs(folder: Path, most: int = MAX_RUNS) -> None:
         remove_tree(path)
 
 
-def repair_idle_files(folder: Path, wall_ms: Callable[[], int]) -> Iterator[None]:
+def repair_idle_event_files(folder: Path, wall_ms: Callable[[], int]) -> Iterator[None]:
     """Repair idle event files in an endless loop, checking one file per iteration of this generator. Blocks."""
     while True:
         yield

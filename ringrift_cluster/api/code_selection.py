@@ -122,7 +122,11 @@ def _list_templates_search_may_use(state: State, evaluation: AddWork, *, has_eng
         return [stage.template]
     return [
         stage.template,
-        *(name for name, template in state.templates().items() if engine_modes.find_program(template.argv)),
+        *(
+            name
+            for name, template in state.templates().items()
+            if engine_modes.identify_selfplay_program(template.argv)
+        ),
     ]
 
 

@@ -24,7 +24,7 @@ from msgspec import Meta, Struct
 from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
-from ringrift_cluster.config.prices import cents_rounded_up, convert_price_to_setting_fields
+from ringrift_cluster.config.prices import convert_price_to_setting_fields, round_price_up_to_cents
 
 MAX_REASON_CHARS = 100
 QUERY_TIMEOUT_S = 60.0
@@ -55,7 +55,7 @@ class MachineType(Struct, frozen=True):
 
     def to_offer(self) -> MachineOffer:
         facts = build_peer_facts(self.cpu_slots, self.ram_gb, self.gpus, self.gpu_memory_gb, self.labels)
-        cents = cents_rounded_up(self.price_per_hour)
+        cents = round_price_up_to_cents(self.price_per_hour)
         exact_price = convert_price_to_setting_fields(self.price_per_hour).get("price_per_hour", "")
         return MachineOffer(self.type, cents, facts, self.max_queued, self.max_running, price_per_hour=exact_price)
 

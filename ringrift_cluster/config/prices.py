@@ -22,7 +22,7 @@ def convert_price_to_setting_fields(price_per_hour: float | Decimal) -> dict[str
     return {"price_per_hour": f"{price.normalize():f}"}
 
 
-def cents_rounded_up(price_per_hour: float | str) -> int:
+def round_price_up_to_cents(price_per_hour: float | str) -> int:
     return math.ceil(round(float(price_per_hour) * 100, 6))
 
 

@@ -168,7 +168,7 @@ def list_templates_supporting_engine(state: State, engine: str, template: str) -
     """
     ranked = []
     for name, candidate in state.templates().items():
-        program = engine_modes.find_program(candidate.argv)
+        program = engine_modes.identify_selfplay_program(candidate.argv)
         if program is not None and engine in program.engines:
             ranked.append((engine_modes.get_program_preference_rank(program), name))
     names = [name for _, name in sorted(ranked)]
@@ -183,7 +183,7 @@ def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWo
     """
     template = state.template(stage.template)
     params = rename_obsolete_params(template, command.params)
-    program = engine_modes.find_program(template.argv) if template is not None else None
+    program = engine_modes.identify_selfplay_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
     if engine and program is not None and program.translate_engine_name(engine) is None:
         alternatives = list_templates_supporting_engine(

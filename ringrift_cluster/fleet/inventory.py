@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
-from ringrift_cluster.config.prices import cents_rounded_up
+from ringrift_cluster.config.prices import round_price_up_to_cents
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
 from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.nodes import rentals
@@ -56,7 +56,7 @@ def format_voter_entries(voters: Voters) -> tuple[str, ...]:
 def drop_fields_above_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
     if machine.price_per_hour and level < PRICE_HISTORY:
-        machine = replace(machine, cents=cents_rounded_up(machine.price_per_hour))
+        machine = replace(machine, cents=round_price_up_to_cents(machine.price_per_hour))
     return convert_struct_to_type(convert_to_feature_level(machine, level), Machine)
 
 

@@ -36,7 +36,7 @@ def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     }
 
 
-def find_selected_version(settings: Settings, project: str) -> ProjectVersion | None:
+def find_active_code_version(settings: Settings, project: str) -> ProjectVersion | None:
     """Return the code version that a project's new jobs run, or None for a new project."""
     versions = read_distributed_projects(settings).get(project)
     return versions.find(versions.selected) if versions else None
@@ -137,7 +137,7 @@ def infer_capabilities_from_settings(
     }
 
 
-def is_user_modified(name: str, settings: Settings, wanted: Mapping[str, Raw]) -> bool:
+def was_setting_modified_by_user(name: str, settings: Settings, wanted: Mapping[str, Raw]) -> bool:
     """Check whether a user has changed a setting since the project was registered.
 
     Return False for a config that uses another initial template, because such a config is replaced entirely.
@@ -156,14 +156,14 @@ def add_new_stages_to_configs(settings: Settings, wanted: Mapping[str, Raw]) -> 
     """
     extended_settings: dict[str, SettingView] = {}
     for name, value in wanted.items():
-        if not name.startswith("config/") or not is_user_modified(name, settings, wanted):
+        if not name.startswith("config/") or not was_setting_modified_by_user(name, settings, wanted):
             continue
         setting, new = settings[name], msgspec.json.decode(value, type=GameConfig)
         old = msgspec.json.decode(setting.value, type=GameConfig)
         extended = replace(
             old,
-            steps=_insert_new_steps(old.steps, new.steps, settings),
-            after_training=_insert_new_steps(old.after_training, new.after_training, settings),
+            steps=_insert_new_pipeline_stages(old.steps, new.steps, settings),
+            after_training=_insert_new_pipeline_stages(old.after_training, new.after_training, settings),
             show=new.show if _is_new_stage(new.show, settings) else old.show,
             play=new.play if _is_new_stage(new.play, settings) else old.play,
         )
@@ -172,7 +172,9 @@ def add_new_stages_to_configs(settings: Settings, wanted: Mapping[str, Raw]) -> 
     return extended_settings
 
 
-def _insert_new_steps(current: Collection[Step], wanted: Collection[Step], settings: Settings) -> tuple[Step, ...]:
+def _insert_new_pipeline_stages(
+    current: Collection[Step], wanted: Collection[Step], settings: Settings
+) -> tuple[Step, ...]:
     """Return a config's additional stages, inserting each new stage after its predecessor in the project."""
     steps, position = list(current), 0
     for step in wanted:

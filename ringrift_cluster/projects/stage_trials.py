@@ -21,7 +21,7 @@ from executors.engines.protocol import BadMove, EngineResponseError
 from executors.jobs import stage_inputs
 from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import count_usable_cores
-from executors.tracking.recorder import find_curve_names
+from executors.tracking.recorder import find_loss_curve_names
 from executors.types import Progress
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
 from ringrift_cluster.projects.passed_trials import TrialResultCache
@@ -76,7 +76,7 @@ class TrialObserver:
     def on_trial_finished(self, result: StageResult) -> None: ...
 
 
-def try_stages(
+def run_stage_trials(
     project: Project,
     key: str,
     python: str,
@@ -151,7 +151,7 @@ def try_stages(
             stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, file, files
         )
         if stage.name == "training":
-            result = replace(result, curves=find_curve_names(trial.folder.path, program))
+            result = replace(result, curves=find_loss_curve_names(trial.folder.path, program))
         if passed:
             passed.write_record(record, result)
         return result

@@ -80,7 +80,7 @@ def find_template_name_if_parameter_is_new(path: str, value: Any) -> str:
 def explain_unused_template_parameter(path: str, name: str, template: Template) -> str:
     """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
     parameter, parameters = path.rpartition(".")[2], templates.used_parameter_names(template)
-    program = engine_modes.find_program(template.argv)
+    program = engine_modes.identify_selfplay_program(template.argv)
     if program is not None and program.weights:
         # These programs get tuned weights without a placeholder. An empty parameter restores the original weights.
         parameters.add(templates.WEIGHTS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from executors.tracking.recorder import FOLDER, run_folder
+from executors.tracking.recorder import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
@@ -31,7 +31,7 @@ def start_training_job(run: Callable[..., Sequence[object]], config: str, genera
 
 def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[ScalarPoint]) -> None:
     """Record loss values for a training job."""
-    run = run_folder(data_dir / FOLDER, config, training_work_id(config, generation))
+    run = get_run_directory(data_dir / FOLDER, config, training_work_id(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:
         file.write((b"" if file.tell() else encode_file_header(points[0].at_s)) + encode_points(points))

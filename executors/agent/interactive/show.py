@@ -112,7 +112,7 @@ class GameViewCache:
 def _read_raw_game_as_fallback(file: Path, number: int, error: str) -> Position | None:
     """Return the text of a game with the last line of the show program's error, or None if there is no text."""
     try:
-        record = record_text.read_game(file, number)
+        record = record_text.read_game_as_text(file, number)
     except (InvalidGameRecordError, OSError):
         return None
     if record is None:
@@ -137,7 +137,7 @@ def run_game_display_program(
     """
     shutil.rmtree(work_dir, ignore_errors=True)
     try:
-        if program == BUILT_IN and (text := record_text.read_game(file, number)):
+        if program == BUILT_IN and (text := record_text.read_game_as_text(file, number)):
             return (text,)
         work_dir.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}

@@ -175,7 +175,7 @@ class PlayerNameResolver:
             raise Problem(Code.INVALID, f"{self._key} {text}")
         selected = version_for_new_job(self._state, program, self._key)
         version = versions.resolve_code_version(self._state, word, program.project)[1].digest if word else str(selected)
-        return version_players.versioned_player_name(digest, version)
+        return version_players.format_model_at_version_name(digest, version)
 
     def resolve_gating_player(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""

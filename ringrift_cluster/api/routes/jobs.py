@@ -16,7 +16,7 @@ from starlette.responses import StreamingResponse
 
 from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
 from executors.tracking.reader import build_loss_curves
-from executors.tracking.recorder import run_name
+from executors.tracking.recorder import derive_training_run_name
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (
@@ -164,7 +164,9 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
         return to_streaming_response(await forward_request(call, node, request))
     points = await asyncio.to_thread(call.services.files.losses.read_points, job.config, job.work)
     started_ms = round(points[0].at_s * 1000) if points else 0
-    return JobLosses(job.config, run_name(job.config, job.work), started_ms, build_loss_curves(points, query.most))
+    return JobLosses(
+        job.config, derive_training_run_name(job.config, job.work), started_ms, build_loss_curves(points, query.most)
+    )
 
 
 @router.get("/jobs/{job_id:any}", dependencies=[READ])

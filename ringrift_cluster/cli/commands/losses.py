@@ -12,7 +12,7 @@ import msgspec
 from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
 from executors.tracking import tensorboard as event_files
-from executors.tracking.recorder import run_folder
+from executors.tracking.recorder import get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, Config, fail, warn_unknown_config
@@ -79,7 +79,7 @@ def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> Tra
         return TrainingLosses(report.run, job.peer, state, problem="no losses reported")
     file = ""
     if folder is not None:
-        path = run_folder(folder.expanduser(), job.config, job.work)
+        path = get_run_directory(folder.expanduser(), job.config, job.work)
         path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{id_to_file_name(job.job)}"
         points = _convert_loss_curves_to_points(report)
         try:

@@ -198,7 +198,7 @@ def _advance_match(
 
 
 def _build_command_to_add_match_template() -> ChangeSetting:
-    value = settings_codec.encode(version_players.version_match_template())
+    value = settings_codec.encode(version_players.build_version_match_job_template())
     return ChangeSetting(f"template/{version_players.TEMPLATE}", value, expected_version=0, by="match_plans")
 
 

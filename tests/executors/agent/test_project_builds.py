@@ -259,7 +259,9 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     one.cluster.change_setting(
         "template/answer", Template(("{python}", "{tree}/play.py", "{model}"), project="othello")
     )
-    one.cluster.change_setting(f"template/{version_players.TEMPLATE}", version_players.version_match_template())
+    one.cluster.change_setting(
+        f"template/{version_players.TEMPLATE}", version_players.build_version_match_job_template()
+    )
     stage = Stage("answer")
     one.cluster.change_setting(
         "config/sticks_2p", GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), play=stage)
@@ -272,8 +274,8 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
         RegisterArtifact(model, len(data), "model", "sticks_2p", "holder"),
     )
     players = {
-        "a": version_players.versioned_player_name(model, new.digest),
-        "b": version_players.versioned_player_name(model, old.digest),
+        "a": version_players.format_model_at_version_name(model, new.digest),
+        "b": version_players.format_model_at_version_name(model, old.digest),
     }
     params = {"groups": "2", "players": "2", "seed": "1"}
     params |= {f"participant_{side}": player for side, player in players.items()}

@@ -23,18 +23,18 @@ def test_each_game_is_found(tmp_path: Path, kind: str, encoding: str) -> None:
     path = tmp_path / "records"
     path.write_text("\n\n".join(GAMES[kind]) + "\n", encoding=encoding, newline="\r\n")
     for number, game in enumerate(GAMES[kind], 1):
-        position = record_text.read_game(path, number)
+        position = record_text.read_game_as_text(path, number)
         assert position is not None
         assert "\n".join(position.board) == game
     with pytest.raises(InvalidGameRecordError, match="3"):
-        record_text.read_game(path, 3)
+        record_text.read_game_as_text(path, 3)
 
 
 def test_a_long_record_is_truncated_and_a_binary_file_is_left_to_the_program(tmp_path: Path) -> None:
     (tmp_path / "long").write_text("\x1b[2J" * 100_000)
-    position = record_text.read_game(tmp_path / "long", 1)
+    position = record_text.read_game_as_text(tmp_path / "long", 1)
     assert position is not None
     assert position.text
     assert position.board == (" [2J" * 25,) * record_text.MAX_ROWS
     np.savez_compressed(tmp_path / "games.npz", moves=np.ones(3))
-    assert record_text.read_game(tmp_path / "games.npz", 1) is None
+    assert record_text.read_game_as_text(tmp_path / "games.npz", 1) is None

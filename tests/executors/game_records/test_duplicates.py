@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from executors.game_records.duplicates import MOVES, duplicate_games_error, hash_games_in_file
+from executors.game_records.duplicates import MOVES, describe_duplicate_games_error, hash_games_in_file
 from executors.process.shim_client import ExitRecord
 from executors.results.collect import NoUsableResult, collect_result
 from executors.results.outcome import decode_result
@@ -65,8 +65,8 @@ def test_item_with_duplicate_games_names_the_settings_without_effect() -> None:
         add_claimable_work("s2", params={"seed": "2", "engine": "x"}), add_claimable_work("s3", config="hex8_3p")
     )
     second, other = cluster.state.work["s2"], cluster.state.work["s3"]
-    explanation = duplicate_games_error(cluster.state, second, "f")
+    explanation = describe_duplicate_games_error(cluster.state, second, "f")
     assert [name for name in ("s1", "seed", "engine") if name in explanation] == ["s1", "seed"]
-    assert duplicate_games_error(cluster.state, second, "e") == ""
-    assert duplicate_games_error(cluster.state, other, "f") == ""
+    assert describe_duplicate_games_error(cluster.state, second, "e") == ""
+    assert describe_duplicate_games_error(cluster.state, other, "f") == ""
     assert cluster.state.work["s1"].spec.config == CONFIG

@@ -19,7 +19,7 @@ from executors.game_records.importer import (
     SKIP_UNREADABLE,
     GameFile,
     UnknownFormatError,
-    distribute_game_count,
+    apportion_game_count_by_file_size,
     inspect_game_file,
 )
 from executors.workloads import shards
@@ -168,7 +168,7 @@ def test_files_without_a_count_share_what_the_item_played(games: int, files: lis
         Output(str(n), digest_of(str(n)), size, kind, {} if count is None else {"games": count})
         for n, (kind, size, count) in enumerate(files)
     ]
-    found = distribute_game_count(games, made)
+    found = apportion_game_count_by_file_size(games, made)
     own = sum(one.counts.get("games", 0) for one in made if one.kind == "games")
     counted = sum(one.counts.get("games", 0) for one in found if one.kind == "games")
     shares = [one for one in made if one.kind == "games" and not one.counts and one.size_bytes]

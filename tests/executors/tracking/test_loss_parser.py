@@ -67,7 +67,7 @@ from executors.tracking.steps import StepCounter
     ],
 )
 def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
-    assert loss_parser.parse_line(line) == LossReport(found, counters)
+    assert loss_parser.parse_losses_from_line(line) == LossReport(found, counters)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, flo
     ],
 )
 def test_other_lines_have_none(line: str) -> None:
-    assert loss_parser.parse_line(line) is None
+    assert loss_parser.parse_losses_from_line(line) is None
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_other_lines_have_none(line: str) -> None:
     ],
 )
 def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
-    assert loss_parser.parse_row(json.loads(row)) == LossReport(found, {"step": 5})
+    assert loss_parser.parse_losses_from_row(json.loads(row)) == LossReport(found, {"step": 5})
 
 
 def test_every_number_is_read_before_any_punctuation() -> None:
@@ -120,7 +120,7 @@ def test_every_number_is_read_before_any_punctuation() -> None:
             f"{generator.uniform(0, 10 ** generator.randrange(5)):.{generator.randrange(1, 6)}{generator.choice('fe')}}"
         )
         line = f"loss: {text}{generator.choice([', acc 1', '. Done', ';', ')', ' |', ''])}"
-        assert loss_parser.parse_line(line) == LossReport({"loss": float(text)}, {}), line
+        assert loss_parser.parse_losses_from_line(line) == LossReport({"loss": float(text)}, {}), line
 
 
 def test_steps_only_grow() -> None:
@@ -137,12 +137,12 @@ def test_steps_only_grow() -> None:
 )
 def test_a_long_line_takes_no_time(line: str) -> None:
     began = time.process_time()
-    loss_parser.parse_line(line * 100)
+    loss_parser.parse_losses_from_line(line * 100)
     assert time.process_time() - began < 0.5
 
 
 @pytest.mark.parametrize("value", ["nan", "NaN", "inf", "-inf"])
 def test_a_diverged_loss_stays_in_its_curve(value: str) -> None:
-    report = loss_parser.parse_line(f"step 2 loss {value} val_loss {value}")
+    report = loss_parser.parse_losses_from_line(f"step 2 loss {value} val_loss {value}")
     assert report is not None
     assert set(report.losses) == {"loss", "val_loss"}

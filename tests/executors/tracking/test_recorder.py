@@ -11,7 +11,7 @@ import pytest
 from executors.tracking import reader
 from executors.tracking import recorder as loss_recorder
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, run_folder, run_name
+from executors.tracking.recorder import LossRecorder, derive_training_run_name, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from statemachine.settings.templates import Template
 from tests.executors.tracking.test_tensorboard import records
@@ -27,7 +27,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def recorder(folder: Path, template: Template | None = None) -> LossRecorder:
-    return LossRecorder(folder, run_folder(folder.parents[1] / "losses", CONFIG, WORK), template)
+    return LossRecorder(folder, get_run_directory(folder.parents[1] / "losses", CONFIG, WORK), template)
 
 
 def kept(folder: Path) -> list[tuple[int, dict[str, float]]]:
@@ -40,10 +40,10 @@ def add(path: Path, text: str) -> None:
 
 
 def test_people_recognise_a_run_by_its_name() -> None:
-    assert run_name(CONFIG, WORK) == "g12"
-    assert run_name(CONFIG, "training-hex8_2p-g12-3") == "g12-3"
-    assert run_name(CONFIG, "my own/one") == "my%20own%2Fone"
-    assert run_folder(Path("data"), "..", "..") == Path("data/%2E./%2E.")
+    assert derive_training_run_name(CONFIG, WORK) == "g12"
+    assert derive_training_run_name(CONFIG, "training-hex8_2p-g12-3") == "g12-3"
+    assert derive_training_run_name(CONFIG, "my own/one") == "my%20own%2Fone"
+    assert get_run_directory(Path("data"), "..", "..") == Path("data/%2E./%2E.")
 
 
 def test_printed_losses_are_kept_while_the_program_runs(folder: Path) -> None:
@@ -82,7 +82,7 @@ def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
 def test_restarted_node_repairs_and_continues_the_loss_file(folder: Path) -> None:
     add(folder / "stdout.log", "step 1 loss 0.5\n")
     recorder(folder).record_new_losses(1000)
-    (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
+    (file,) = get_run_directory(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
     with file.open("ab") as torn:
         torn.write(b"\x20\0\0")
     add(folder / "stdout.log", "step 2 loss 0.25\n")
@@ -173,12 +173,12 @@ def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> No
 def test_old_files_are_repaired_sequentially(folder: Path) -> None:
     add(folder / "stdout.log", "loss 0.5\nloss 0.25\n")
     recorder(folder).record_new_losses(1000)
-    (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
+    (file,) = get_run_directory(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
     data = bytearray(whole := file.read_bytes())
     data[-1] ^= 1
     file.write_bytes(data)
     now_ms = int(file.stat().st_mtime * 1000)
-    steps = loss_recorder.repair_idle_files(folder.parents[1] / "losses", lambda: now_ms)
+    steps = loss_recorder.repair_idle_event_files(folder.parents[1] / "losses", lambda: now_ms)
     for _ in range(3):
         next(steps)
     assert file.read_bytes() == data

@@ -9,7 +9,7 @@ import pytest
 
 from executors.tracking import tensorboard
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, find_curve_names, run_folder
+from executors.tracking.recorder import LossRecorder, find_loss_curve_names, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 
 Curves = dict[str, list[tuple[int, float | None]]]
@@ -22,7 +22,7 @@ class Job:
     def __init__(self, data_dir: Path) -> None:
         self.folder = data_dir / "job"
         (self.folder / "out").mkdir(parents=True)
-        self._recorder = LossRecorder(self.folder, run_folder(data_dir / "losses", "c", "w"), None)
+        self._recorder = LossRecorder(self.folder, get_run_directory(data_dir / "losses", "c", "w"), None)
         self._reader = LossFileReader(data_dir)
 
     def write(self, name: str, content: str | bytes, mode: str = "ab") -> None:
@@ -67,7 +67,7 @@ def events(tag: str, *values: float) -> bytes:
 def test_training_and_validation_are_separate_curves(job: Job, files: dict[str, str | bytes]) -> None:
     for name, content in files.items():
         job.write(name, content)
-    assert find_curve_names(job.folder, None) == sorted(TWO_CURVES)
+    assert find_loss_curve_names(job.folder, None) == sorted(TWO_CURVES)
     assert job.curves() == TWO_CURVES
 
 
@@ -109,7 +109,9 @@ def test_files_of_earlier_runs_and_inputs_are_ignored(job: Job) -> None:
 )
 def test_a_curve_has_only_the_rows_of_its_own_run(job: Job, name: str, mode: str, content: str, curve: object) -> None:
     job.write(name, "step,loss\n1,0.5\n")
-    LossRecorder(job.folder, job.folder / "run", None).note_inherited_files()  # As before a restart of the node.
+    LossRecorder(
+        job.folder, job.folder / "run", None
+    ).exclude_losses_of_earlier_runs()  # As before a restart of the node.
     job.write(name, content, mode)
     assert job.curves() == {"loss": curve}
 

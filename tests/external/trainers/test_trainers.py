@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, find_curve_names, run_folder
+from executors.tracking.recorder import LossRecorder, find_loss_curve_names, get_run_directory
 
 PROGRAMS = Path(__file__).with_name("programs.py")
 
@@ -23,7 +23,7 @@ PROGRAMS = Path(__file__).with_name("programs.py")
 def test_curves_recorded_during_a_run_match_the_trainer(tmp_path: Path, program: str) -> None:
     job, reader = tmp_path / "job", LossFileReader(tmp_path)
     (job / "out").mkdir(parents=True)
-    recorder = LossRecorder(job, run_folder(tmp_path / "losses", "c", "w"), None)
+    recorder = LossRecorder(job, get_run_directory(tmp_path / "losses", "c", "w"), None)
     command = [sys.executable, str(PROGRAMS), program, str(job / "out")]
     with (
         (job / "stdout.log").open("wb") as stdout,
@@ -47,4 +47,4 @@ def test_curves_recorded_during_a_run_match_the_trainer(tmp_path: Path, program:
     }
     assert all(curve.steps == sorted(set(curve.steps)) for curve in curves.values())
     (job / "losses.json").unlink()
-    assert find_curve_names(job, None) == sorted(expected)
+    assert find_loss_curve_names(job, None) == sorted(expected)

@@ -58,7 +58,7 @@ def shipped_templates() -> dict[str, Template]:
     projects = [ROOT_DIR / "ringrift_cluster/deploy/starter", *sorted((ROOT_DIR / "examples").iterdir())]
     return {
         **builtin_job_templates(0),
-        version_players.TEMPLATE: version_players.version_match_template(),
+        version_players.TEMPLATE: version_players.build_version_match_job_template(),
         **{file.stem: manifest.load_builtin_template(file.stem) for file in sorted(manifest.TEMPLATES.glob("*.json"))},
         **{
             stage.template: stage.program

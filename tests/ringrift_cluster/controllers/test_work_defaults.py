@@ -201,7 +201,7 @@ def test_every_engine_leads_to_a_program_that_plays_it_with_model_and_gpu(adopte
     fleet, gpus = adopted
     item, problem = queued(fleet, params={"engine_mode": engine}, inputs=(Input("model", "a" * 64),))
     assert problem == ""
-    program = engine_modes.find_program(fleet.state.template(item.template).argv)
+    program = engine_modes.identify_selfplay_program(fleet.state.template(item.template).argv)
     assert program.translate_engine_name(engine) is not None
     searches = engine not in ("random", "heuristic", "maxn", "brs")
     assert fleet.state.resource_needs(item).gpus == (1 if gpus and searches else 0)

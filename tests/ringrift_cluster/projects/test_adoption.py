@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest, setting_changes, wizard
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.stage_trials import check_options_against_help, try_stages
+from ringrift_cluster.projects.stage_trials import check_options_against_help, run_stage_trials
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings import codec as settings_codec
@@ -73,7 +73,7 @@ def checkout(tmp_path: Path) -> Path:
 def test_the_stages_of_a_project_are_tried_on_what_the_ones_before_made(checkout: Path, tmp_path: Path) -> None:
     (checkout / "train.py").write_text(f"print('Train: loss 0.5 | Val: loss 0.9')\n{PROGRAMS['train.py']}")
     found = manifest.load_project(checkout, sys.executable)
-    stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
+    stages = list(run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
     assert [stage.curves for stage in stages] == [None, None, None, ["loss", "val_loss"], None]
     assert [(stage.stage, stage.problem) for stage in stages] == [
         (name, "") for name in ("initial", "selfplay", "export", "training", "evaluation")
@@ -93,10 +93,10 @@ def test_a_program_that_prints_games_is_tried_on_those_of_the_selfplay(checkout:
     (checkout / "show.py").write_text(program + """print('{"board": ["%s"]}' % ('.' * int(size)))""")
     found = manifest.load_project(checkout, sys.executable)
     assert manifest.build_game_config(found, "hex8_2p").show == Stage("checkout-show", {"size": "2"}, needs=Needs())
-    *_, shown, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    *_, shown, _ = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert (shown.stage, shown.problem, shown.counts) == ("show", "", {"positions": 1})
     (checkout / "show.py").write_text("print('loading')")
-    *_, shown, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    *_, shown, _ = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert shown.problem
     assert not shown.counts
 
@@ -106,10 +106,10 @@ def test_a_program_that_people_play_against_is_tried_on_the_first_model(checkout
     sticks.program(checkout)
     found = manifest.load_project(checkout, sys.executable)
     assert manifest.build_game_config(found, "hex8_2p").play == Stage("checkout-play", needs=Needs())
-    *_, played, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    *_, played, _ = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert (played.stage, played.problem, played.counts) == ("play", "", {"moves": 4})
     (checkout / "sticks.py").write_text("raise SystemExit('no such layer')")
-    *_, played, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    *_, played, _ = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert "no such layer" in played.problem
 
 
@@ -120,14 +120,14 @@ def test_programs_that_show_and_play_are_both_tried_also_on_a_single_core(checko
     (checkout / manifest.FILE).write_text(FILE + both)
     sticks.program(checkout)
     found = manifest.load_project(checkout, sys.executable)
-    stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=1))
+    stages = list(run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=1))
     assert [(stage.stage, stage.problem) for stage in stages[-3:]] == [("show", ""), ("play", ""), ("evaluation", "")]
 
 
 def test_a_stage_that_fails_ends_the_trials_with_its_reason(checkout: Path, tmp_path: Path) -> None:
     (checkout / "play.py").write_text("raise SystemExit('no board')")
     found = manifest.load_project(checkout, sys.executable)
-    stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
+    stages = list(run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
     assert [(stage.stage, bool(stage.problem)) for stage in stages] == [
         ("initial", False),
         ("selfplay", True),
@@ -139,7 +139,7 @@ def test_a_stage_that_fails_ends_the_trials_with_its_reason(checkout: Path, tmp_
 def test_an_evaluation_that_names_wins_alone_is_told_what_else_it_needs(checkout: Path, tmp_path: Path) -> None:
     (checkout / manifest.FILE).write_text(FILE.replace(", (?P<losses>[0-9]+) lost", ""))
     found = manifest.load_project(checkout, sys.executable)
-    *_, stage = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    *_, stage = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert mentions(stage.problem, "3 wins games")
 
 
@@ -149,7 +149,7 @@ def test_the_evaluation_is_tried_beside_the_others_where_a_core_is_free(checkout
     (checkout / "match.py").write_text(wait.format(str(tmp_path / "packed")) + PROGRAMS["match.py"])
     (checkout / "pack.py").write_text(PROGRAMS["pack.py"] + f"; open({str(tmp_path / 'packed')!r}, 'w')")
     found = manifest.load_project(checkout, sys.executable)
-    stages = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=2)
+    stages = run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=2)
     assert not [stage.problem for stage in stages if stage.problem]
 
 
@@ -218,7 +218,9 @@ def test_a_training_without_steps_is_tried_with_the_names_that_the_loop_gives(ch
         "open(sys.argv[2], 'w').write('better net')"
     )
     found = manifest.load_project(checkout, sys.executable)
-    assert not any(one.problem for one in try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
+    assert not any(
+        one.problem for one in run_stage_trials(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
+    )
 
 
 @pytest.mark.parametrize("python", [None, Path(sys.executable)])

@@ -17,7 +17,7 @@ from ringrift_cluster.projects.capabilities import (
     measure_command_speed,
 )
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
-from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
+from ringrift_cluster.projects.stage_trials import TrialObserver, run_stage_trials
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.types import Tally
@@ -68,7 +68,7 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Pr
             text = text.replace(old, new)
         (checkout / name).write_text(text)
     found = manifest.load_project(checkout, sys.executable)
-    stages = list(try_stages(found, "race_2p", sys.executable, place, run=True))
+    stages = list(run_stage_trials(found, "race_2p", sys.executable, place, run=True))
     assert not any(stage.problem for stage in stages), stages
     trials = ProjectCapabilityDetector(
         found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver()

@@ -11,7 +11,7 @@ from ringrift_cluster.projects import code_versions, manifest
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.manifest_tables import BuildCommands
 from ringrift_cluster.projects.shell_commands import find_built_interpreter_path
-from ringrift_cluster.projects.stage_trials import StageResult, try_stages
+from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.messages import mentions, raises_with
@@ -38,7 +38,7 @@ def tried(checkout: Path, place: Path) -> dict[str, str]:
     found = manifest.load_project(checkout, "")
     place.mkdir()
     there = code_versions.unpack_project(found, code_versions.pack_project(found, place), place)
-    stages = try_stages(there, "hex8_2p", sys.executable, place / "runs", run=True, cores=1)
+    stages = run_stage_trials(there, "hex8_2p", sys.executable, place / "runs", run=True, cores=1)
     return {stage.stage: stage.problem for stage in stages if stage.problem}
 
 

@@ -15,7 +15,7 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from ringrift_cluster.projects.passed_trials import PREFIX, TrialResultCache
 from ringrift_cluster.projects.sizing import ProgramSpeed
-from ringrift_cluster.projects.stage_trials import StageResult, try_stages
+from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
 from ringrift_cluster.projects.trial_files import TrialOutputFile, build_output_warnings
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
@@ -65,7 +65,7 @@ def load(place: Path, text: str = FILE, **scripts: str) -> Project:
 def tried(project: Project, place: Path) -> dict[str, StageResult]:
     place.mkdir()
     passed = TrialResultCache(project, project.checkout, "go_2p", place)
-    results = try_stages(project, "go_2p", sys.executable, place, run=True, cores=2, passed=passed)
+    results = run_stage_trials(project, "go_2p", sys.executable, place, run=True, cores=2, passed=passed)
     return {result.stage: result for result in results}
 
 

@@ -20,7 +20,7 @@ from selenium.webdriver.support.select import Select
 
 from executors.engines.positions import Position
 from executors.jobs.job_dir import JobDir
-from executors.tracking.recorder import FOLDER, run_folder
+from executors.tracking.recorder import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from ringrift_cluster.api.app import create_app
 from statemachine.commands.cluster import ChangeSetting
@@ -130,7 +130,7 @@ def add_curves(fleet: Fleet, data_dir: Path) -> None:
             for step in range(5, STEPS + 1, 5)
             for loss in [(1 + 40 / (20 + step)) * noise.uniform(0.9, 1.1) / (1 + number / 4)]
         ]
-        folder = run_folder(data_dir / FOLDER, job.config, job.work)
+        folder = get_run_directory(data_dir / FOLDER, job.config, job.work)
         folder.mkdir(parents=True)
         (folder / "events.out.tfevents.1.a").write_bytes(encode_file_header(1e9) + encode_points(points))
 

@@ -14,7 +14,7 @@ async def exclude_inherited_training_losses(runner: JobContext, prepared: Prepar
     if runner.losses is None:
         return
     try:
-        await runner.resources.run_in_disk_pool(runner.losses.note_inherited_files)
+        await runner.resources.run_in_disk_pool(runner.losses.exclude_losses_of_earlier_runs)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)
 

@@ -85,7 +85,7 @@ async def reject_duplicate_games(runner: JobContext, outcome: JobOutcome) -> Non
     work = runner.assignment.work
     with contextlib.suppress(ReplicaError):
         if duplicate_error := await runner.resources.replica.read(
-            lambda state: duplicates.duplicate_games_error(state, work, moves)
+            lambda state: duplicates.describe_duplicate_games_error(state, work, moves)
         ):
             outcome.record_failure(Failure("no_output", duplicate_error, outcome.success.exit_code))
 
@@ -176,8 +176,10 @@ def _pack_directory_into_store(directory: Path, blobs: BlobStore) -> tuple[str, 
 def _add_game_counts_to_outputs(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
     """Divide a job's games among its games files that have no count, and likewise among its records."""
     as_games = [structs.replace(output, kind="games") for output in outputs if output.kind == RECORDS]
-    record_counts = {output.path: output.counts for output in importer.distribute_game_count(games, as_games)}
+    record_counts = {
+        output.path: output.counts for output in importer.apportion_game_count_by_file_size(games, as_games)
+    }
     return tuple(
         structs.replace(output, counts=record_counts[output.path]) if output.kind == RECORDS else output
-        for output in importer.distribute_game_count(games, outputs)
+        for output in importer.apportion_game_count_by_file_size(games, outputs)
     )

@@ -239,7 +239,11 @@ class _ProjectRegistration:
         preserved_names = (
             []
             if reset
-            else [name for name in changes if setting_changes.is_user_modified(name, current_settings, new_settings)]
+            else [
+                name
+                for name in changes
+                if setting_changes.was_setting_modified_by_user(name, current_settings, new_settings)
+            ]
         )
         new_settings = {name: new_settings[name] for name in changes if name not in preserved_names}
         new_settings |= {name: row.value for name, row in extended_settings.items()}
@@ -257,7 +261,7 @@ class _ProjectRegistration:
             )
         for key, digest in initial_models.items():
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
-        selected_version = setting_changes.find_selected_version(current_settings, self._name)
+        selected_version = setting_changes.find_active_code_version(current_settings, self._name)
         previous_title = selected_version.title if selected_version else ""
         checkout = str(self.project.checkout)
         return AdoptionResult(

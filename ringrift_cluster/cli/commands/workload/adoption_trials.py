@@ -61,7 +61,7 @@ def run_trials(
             if len(player_counts) > 1:
                 observer.on_extra_trial_started(keys[0], f"{players} players")
             stages = []
-            for stage in stage_trials.try_stages(
+            for stage in stage_trials.run_stage_trials(
                 project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer, passed=passed
             ):
                 stages.append(stage)

@@ -64,7 +64,7 @@ def upload_project_code(
                 raise BadProject(f"{problem}; run `ringrift-node workload adopt {checkout}` to upload a first version")
             local_project = replace(local_project, cluster_project_name=name)
             packed = code_versions.pack_project(local_project, Path(temp_dir))
-            selected_version = setting_changes.find_selected_version(current_settings, name)
+            selected_version = setting_changes.find_active_code_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
                 known = projects[name].find(packed.version.digest)

@@ -31,7 +31,7 @@ def publish_code_version(client: Client, project: Project, packed: PackedCodeVer
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
     """
     version = packed.version
-    selected_version = setting_changes.find_selected_version(settings, project.cluster_project_name)
+    selected_version = setting_changes.find_active_code_version(settings, project.cluster_project_name)
     client.upload(packed.file, kind=PROJECT)
     if selected_version is not None and replace(selected_version, packed_at_ms=version.packed_at_ms) == version:
         return False

@@ -288,7 +288,7 @@ async def test_two_versions_of_the_code_are_compared_with_one_model(
     replica.commit_commands(*advance_match_plans(replica.machine.state))
     row = next(row.spec for row in replica.machine.state.work.values() if row.spec.gauntlet == "code")
     assert row.template == version_players.TEMPLATE
-    assert replica.machine.state.template(row.template) == version_players.version_match_template()
+    assert replica.machine.state.template(row.template) == version_players.build_version_match_job_template()
     assert [given.digest for given in row.inputs] == [DIGEST, DIGEST]
     assert row.params["players"] == "2"
     assert "engine" not in row.params

@@ -114,7 +114,7 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     first, second = await added(client, b"first"), await added(client, b"second")
-    players = tuple(version_players.versioned_player_name(DIGEST, version) for version in (first, second))
+    players = tuple(version_players.format_model_at_version_name(DIGEST, version) for version in (first, second))
     replica.commit_commands(StartPlan("code", "hex8_2p", Format.FIXED, players, games=100))
     for number in range(MAX_LISTED_VERSIONS):
         await added(client, b"%d" % number)

@@ -24,7 +24,7 @@ from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
-from executors.tracking.recorder import LossRecorder, run_folder
+from executors.tracking.recorder import LossRecorder, get_run_directory
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
@@ -203,7 +203,7 @@ async def test_a_model_answers_on_a_node_that_takes_work_to_whoever_may_submit(p
 
 async def test_losses_come_from_the_node_that_trains(pair: Pair) -> None:
     folder = pair.log("step 1 loss 0.5\nstep 2 loss nan\nstep 3 loss 0.25\n", ended=False)
-    run = run_folder(folder.parents[1] / "losses", "", "far")
+    run = get_run_directory(folder.parents[1] / "losses", "", "far")
     LossRecorder(folder, run, None).record_new_losses(1000.0)
     answer = await pair.client.get("/jobs/far.1/losses", headers=bearer("read"))
     assert answer.status_code == 200, answer.text
