@@ -20,7 +20,7 @@ _STDOUT_AND_STDERR = (1, 2)
 _MAX_LINKS = 40
 
 
-def follow_links(path: Path) -> Path:
+def resolve_symlinks(path: Path) -> Path:
     """Return the absolute path that `path` finally refers to, which need not exist. Raises OSError for a loop.
 
     The result can be the name of a file descriptor. That name is not followed, because the process that opened the
@@ -43,14 +43,14 @@ def is_stream(path: Path) -> bool:
     """Return whether a path refers to a file descriptor, a pipe, a socket or a device. Raises OSError."""
     if path.exists() and not (path.is_file() or path.is_dir()):
         return True
-    return _parse_file_descriptor_from_path(follow_links(path)) is not None
+    return _parse_file_descriptor_from_path(resolve_symlinks(path)) is not None
 
 
 def open_stream(path: Path) -> BinaryIO:
     """Open a stream for writing. For a named pipe, this waits until the pipe has a reader. Raises OSError."""
     if path.is_block_device():
         raise OSError(errno.EINVAL, "it is a block device, whose contents would be overwritten", str(path))
-    descriptor = _parse_file_descriptor_from_path(follow_links(path))
+    descriptor = _parse_file_descriptor_from_path(resolve_symlinks(path))
     if descriptor in _STDOUT_AND_STDERR:
         # Opening the name again fails if the descriptor is a socket, or a pipe of another user.
         return os.fdopen(os.dup(descriptor), "wb")
@@ -70,7 +70,7 @@ def write_via_draft_file(path: Path, suffix: str = ".part") -> Iterator[Path]:
         return
     if path.is_dir():
         raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
-    target = follow_links(path)
+    target = resolve_symlinks(path)
     draft = target.with_name(target.name + suffix)
     draft.unlink(missing_ok=True)
     try:

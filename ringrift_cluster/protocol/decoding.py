@@ -73,12 +73,12 @@ def coerce_values_to_type(values: Any, kind: type[T]) -> T:
     )
 
 
-def normalize_json(value: Any) -> Any:
+def drop_nulls_and_convert_whole_floats(value: Any) -> Any:
     """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
     if isinstance(value, dict):
-        return {name: normalize_json(child) for name, child in value.items() if child is not None}
+        return {name: drop_nulls_and_convert_whole_floats(child) for name, child in value.items() if child is not None}
     if isinstance(value, list):
-        return list(map(normalize_json, value))
+        return list(map(drop_nulls_and_convert_whole_floats, value))
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 

@@ -51,7 +51,7 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     from_scratch = changes_model_architecture(changes)
     names = [*_generate_run_names(body.name, body.runs)]
     controls = _generate_run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
-    _check_name_length(body, (*names, *controls))
+    _reject_overlong_branch_names(body, (*names, *controls))
     if not from_scratch and not queries.champion_digest(state, body.parent):
         text = f"{body.parent} has no champion to branch from yet; wait until `ringrift-node models` shows one"
         raise Problem(Code.CONFLICT, text)
@@ -83,7 +83,7 @@ def _require_parent_config(state: State, parent: str) -> GameConfig:
     return config
 
 
-def _check_name_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
+def _reject_overlong_branch_names(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
     max_length = settings_codec.MAX_KEY - len(body.parent) - 1
     if excess := max(names, key=len)[max_length:]:
         name_limit = len(body.name) - len(excess)
@@ -101,7 +101,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
         )
     names = [f"{body.name}-{number}" for number in range(1, body.size + 1)]
-    _check_name_length(body, names)
+    _reject_overlong_branch_names(body, names)
     seed = derive_seed_from_id(f"{body.parent}.{body.name}")
     rng = Random(seed)
     values: dict[str, tuple[str, ...]] = {}

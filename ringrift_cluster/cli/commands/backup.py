@@ -36,7 +36,7 @@ from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.destinations import follow_links, write_stream_via_draft_file, write_via_draft_file
+from ringrift_cluster.client.destinations import resolve_symlinks, write_stream_via_draft_file, write_via_draft_file
 from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
@@ -131,7 +131,7 @@ def _write_backup_file_via_draft(name: str) -> Iterator[Path]:
     path = Path(name).expanduser()
     with write_via_draft_file(path) as draft:
         yield draft
-    sync_directory(follow_links(path).parent)
+    sync_directory(resolve_symlinks(path).parent)
 
 
 @contextmanager

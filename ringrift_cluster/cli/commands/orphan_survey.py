@@ -151,7 +151,9 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
             if model.status is ModelStatus.CHAMPION:
                 champions[file.config] = max(champions.get(file.config, (0, "")), (model.promoted_at_ms, file.digest))
         if level >= ORPHAN_ORIGINS:
-            command = RegisterOrphan2(**asdict(command), origin=_build_origin(artifact, file.metadata, digests))
+            command = RegisterOrphan2(
+                **asdict(command), origin=_build_orphan_provenance(artifact, file.metadata, digests)
+            )
         commands.append(command)
     for position, command in enumerate(commands):
         if command.status is ModelStatus.CHAMPION and champions[command.config][1] != command.digest:
@@ -159,7 +161,7 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
     return commands
 
 
-def _build_origin(artifact: Artifact, metadata: ArtifactMetadata, found_digests: Set[str]) -> Origin:
+def _build_orphan_provenance(artifact: Artifact, metadata: ArtifactMetadata, found_digests: Set[str]) -> Origin:
     origin = Origin(artifact.seq, artifact.job.removeprefix(RECOVERED))
     if (model := metadata.model) is None:
         return origin

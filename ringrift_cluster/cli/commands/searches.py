@@ -25,7 +25,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.protocol.decoding import coerce_values_to_type, normalize_json
+from ringrift_cluster.protocol.decoding import coerce_values_to_type, drop_nulls_and_convert_whole_floats
 from ringrift_cluster.protocol.ranges import parse_range
 from ringrift_cluster.protocol.searches import Estimate, Range, SearchFilter, SearchReport, SearchStart, SearchState
 from ringrift_cluster.protocol.work import NewWork
@@ -109,7 +109,7 @@ def start_parameter_search(
     refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
         try:
-            definition = normalize_json(text_files.parse_json(read_text_argument(file)))
+            definition = drop_nulls_and_convert_whole_floats(text_files.parse_json(read_text_argument(file)))
             request = coerce_values_to_type(definition, SearchStart)
         except ValueError as error:
             raise fail(f"invalid search definition in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error

@@ -38,7 +38,11 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.protocol.decoding import coerce_values_to_type, describe_error, normalize_json
+from ringrift_cluster.protocol.decoding import (
+    coerce_values_to_type,
+    describe_error,
+    drop_nulls_and_convert_whole_floats,
+)
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
@@ -173,7 +177,7 @@ def _parse_and_upload_work_input(text: str, config: str, client: Client) -> NewI
 def _read_work_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
-        values = normalize_json(text_files.parse_json_lines(read_text_argument(file)))
+        values = drop_nulls_and_convert_whole_floats(text_files.parse_json_lines(read_text_argument(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return coerce_values_to_type(values, list[NewWork])
         document = values[0]

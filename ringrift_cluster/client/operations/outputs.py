@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, Literal
 
-from ringrift_cluster.client.destinations import follow_links, is_stream, write_via_draft_file
+from ringrift_cluster.client.destinations import is_stream, resolve_symlinks, write_via_draft_file
 from ringrift_cluster.client.errors import Invalid, NotFound
 from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
@@ -147,7 +147,7 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
             detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"
             raise Invalid(ProblemDocument("invalid", detail))
         try:
-            directory_archive.unpack(draft, follow_links(path))
+            directory_archive.unpack(draft, resolve_symlinks(path))
         except TreeArchiveError as error:
             raise Invalid(ProblemDocument("invalid", str(error))) from error
         draft.unlink()

@@ -25,7 +25,7 @@ from tests.simulation.cluster.run import Outcome, simulate
 #: A feature level that no cluster reaches, which turns off a rule of the state machine.
 NEVER = 1_000
 _CONTROLLERS = "ringrift_cluster.controllers"
-_build_origin = orphan_survey._build_origin
+_build_orphan_provenance = orphan_survey._build_orphan_provenance
 _is_any_artifact_lost = work_items._is_any_artifact_lost
 
 
@@ -52,7 +52,7 @@ def _continue_from_reachable_state(state: State, key: str) -> training_states.St
 
 
 def _build_origin_of_import(file: Artifact, *arguments: Any) -> Origin:
-    origin = _build_origin(file, *arguments)
+    origin = _build_orphan_provenance(file, *arguments)
     return replace(origin, job="") if file.kind == "games" else origin
 
 
@@ -82,7 +82,7 @@ REVERTS = {
         {
             "statemachine.models.training_states.explain_if_newer_states_may_exist": lambda state, key: None,
             f"{_CONTROLLERS}.training.train.explain_if_newer_states_may_exist": lambda state, key: None,
-            "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
+            "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": lambda *arguments: Origin(),
         },
     ),
     "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.DEAD_NODE_RETENTION": NEVER}),
@@ -137,7 +137,7 @@ REVERTS = {
     "import-deletes-recovered-games": Revert(
         Rule.FILES,
         {
-            "ringrift_cluster.cli.commands.orphan_survey._build_origin": _build_origin_of_import,
+            "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": _build_origin_of_import,
         },
     ),
     "eviction-trusts-ephemeral-copy": Revert(
