@@ -57,20 +57,30 @@ class Fetching(Struct, frozen=True):
 class StorageStatus(Struct, frozen=True):
     """Statistics about a node's artifacts and transfers."""
 
+    #: Number of artifacts on this node.
     files: int = 0
     used_bytes: int = 0
+    #: The storage quota, or 0 if there is no quota.
     quota_bytes: int = 0
     #: Wall-clock time of the last scan of the artifact directory, in ms, or 0 if it has not been scanned.
     listed_at_ms: int = 0
+    #: Number of replicas that this node fetched as part of replication.
     copied: int = 0
+    #: Number of replicas that this node pushed to other nodes.
     sent: int = 0
     #: Number of artifacts that this node uploaded to its object store.
     stored: int = 0
+    #: Number of files that this node deleted from its artifact store.
     evicted: int = 0
+    #: Number of files that the periodic integrity check has verified.
     scrubbed: int = 0
+    #: Number of corrupt copies that were set aside.
     quarantined: int = 0
+    #: Number of files that this node has downloaded for any purpose.
     fetched_files: int = 0
+    #: Number of bytes that this node has downloaded.
     fetched_bytes: int = 0
+    #: The downloads that are in progress.
     fetching: tuple[Fetching, ...] = ()
     #: Number of replicas that this node was assigned at its last scan and has not created yet.
     waiting: int = 0
@@ -82,6 +92,7 @@ class StorageStatus(Struct, frozen=True):
 class Curve(Struct, frozen=True):
     """The values of one loss metric over a series of training steps."""
 
+    #: The training step of each value.
     steps: list[int]
     #: Seconds since the training job's first loss report.
     seconds: list[int]

@@ -17,6 +17,7 @@ class Why(Struct, frozen=True):
     """An explanation of a work item's status. For a pending item, it includes the reasons that nodes cannot run it."""
 
     status: str
+    #: The explanation as a human-readable sentence.
     sentence: str
     reasons: tuple[Reason, ...] = ()
 
@@ -62,8 +63,9 @@ class Deviation(Struct, frozen=True):
     b: str
     #: Number of groups of games played on this node.
     groups: int
-    #: The fraction of the points that player `a` scored on this node, and on the other nodes.
+    #: The fraction of the points that player `a` scored on this node.
     score: float
+    #: The fraction of the points that player `a` scored on the other nodes.
     others_score: float
     #: The p-value: the probability of such a difference if this node behaves like the other nodes.
     chance: float
@@ -96,12 +98,14 @@ class Manifest(Struct, frozen=True):
     node_id: str
     #: The node's status, `store` for an object store, or `unknown` for any other holder.
     status: str
+    #: Number of files.
     files: int
     size_bytes: int
     #: The storage quota, or 0 if there is no quota.
     quota_bytes: int
     #: Number of copies that another node reported as corrupt and that the holder has not yet verified.
     doubted: int
+    #: The number and size of the files, by kind and game config.
     shares: tuple[Share, ...]
 
 
@@ -109,20 +113,25 @@ class File(Struct, frozen=True):
     """One file in a node's manifest. `board`, `players` and `game_count` are derived from its config and counts."""
 
     path: str
+    #: The SHA-256 digest of the file.
     hash: str
+    #: The size in bytes.
     size: int
+    #: The artifact kind, such as `games` or `model`.
     type: str
     config: str
     board: str
     players: int
     game_count: int
     created_at_ms: int
+    #: Whether this copy was reported as corrupt and has not been verified yet.
     doubted: bool
 
 
 class Ranking(Struct, frozen=True):
     """A player's leaderboard entry: the rating and its standard error in Elo points, and the game counts."""
 
+    #: The name of the player.
     participant: str
     elo: float
     stderr: float
@@ -132,6 +141,9 @@ class Ranking(Struct, frozen=True):
     draws: int
     #: Whether a chain of games connects this player to a baseline with a fixed rating.
     anchored: bool
+    #: The digest of the player's model. Empty for a baseline.
     model: str = ""
+    #: The generation of the model, or -1 for a baseline.
     generation: int = -1
+    #: The status of the model, or `baseline`.
     status: str = ""

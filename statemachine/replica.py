@@ -106,15 +106,18 @@ class ReplicaStatus:
     term: int
     commit: int
     applied: int
+    #: The running state digest at `applied`. Nodes at the same index report the same digest.
     chain: str
     ready: bool
     voters: tuple[str, ...]
     #: On the leader, the voters that responded recently. On other replicas, the connected voters.
     voters_heard: tuple[str, ...]
-    #: Time since the last contact with the leader (on the leader: with a quorum), or NEVER_MS.
+    #: Time since the last contact with the leader (on the leader: with a quorum), or `NEVER_MS` if there was none.
     contact_age_ms: int
     clock_ms: int
+    #: Why the replica has stopped applying the Raft log, if it has.
     halted: str | None = None
+    #: Why the replica is read-only, if it is.
     read_only: str | None = None
     #: Why a follower is not connected to any voter. Empty while it is connected, and always empty on a voter.
     trouble: str = ""

@@ -111,10 +111,13 @@ class Gpu(Value, frozen=True):
     foreign_bytes: Natural = 0
     #: For a MIG instance, the physical GPU that it belongs to.
     part_of: Short = ""
+    #: The PCI bus ID.
     pci: Short = ""
+    #: The power limit in watts.
     power_limit_w: Natural = 0
-    #: Utilization and temperature, coarsely rounded so that changes are reported rarely.
+    #: Utilization, coarsely rounded so that changes are reported rarely.
     busy_percent: Natural = 0
+    #: Temperature in degrees Celsius, also coarsely rounded.
     temperature_c: Natural = 0
 
 
@@ -240,8 +243,11 @@ class Tally(Value, frozen=True):
 class MatchResult(Value, frozen=True):
     """The result of one evaluation. `histogram[h]` is the number of groups in which player a scored h half points."""
 
+    #: The first player.
     a: Id
+    #: The second player.
     b: Id
+    #: The wins and draws for each division of the seats between the players.
     tally: Annotated[tuple[Tally, ...], Meta(min_length=1, max_length=16)]
     histogram: Annotated[tuple[Count, ...], Meta(max_length=65)] = ()
 
@@ -253,10 +259,13 @@ class Evidence(Value, frozen=True):
     kind: Short
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     games: Count = 0
+    #: Number of groups of games, such as pairs with the seats swapped.
     groups: Count = 0
-    #: The log-likelihood ratio and its bounds, in thousandths of a nat.
+    #: The log-likelihood ratio of the SPRT, in thousandths of a nat.
     llr_milli: int = 0
+    #: The ratio at which the model is rejected, in the same unit.
     lower_milli: int = 0
+    #: The ratio at which the model is accepted, in the same unit.
     upper_milli: int = 0
     note: Text = ""
 
@@ -266,7 +275,9 @@ class JobProgress(Value, frozen=True):
 
     job: Ref
     fence: Natural
+    #: The progress so far, such as the number of games.
     counts: Counts = {}
+    #: The target value of each count.
     total: Counts = {}
 
 
@@ -274,7 +285,9 @@ class Beat(Value, frozen=True):
     """A node's heartbeat. `progress` contains the cumulative counts of each job, and is sent at most every 30 s."""
 
     peer: Ref
+    #: The incarnation number that the node's process received when it joined.
     incarnation: Natural
+    #: The machine's properties, sent only when they have changed.
     facts: PeerFacts | None = None
     progress: Annotated[tuple[JobProgress, ...], Meta(max_length=256)] = ()
     #: The machine's load, sent only when it has changed.

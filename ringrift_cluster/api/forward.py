@@ -80,13 +80,16 @@ class ForwardedRequest:
 
 
 class ForwardBody(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of POST /relay/forward."""
+    """A request to send an HTTP request to another node and return that node's response."""
 
+    #: The target node.
     node_id: Id
+    #: The path to request on the target node.
     path: Annotated[str, Meta(max_length=1024)]
     method: Literal["GET", "POST"] = "GET"
+    #: The query string of the forwarded request.
     query: Annotated[str, Meta(max_length=MAX_QUERY_CHARS)] = ""
-    #: Used only for POST requests.
+    #: The JSON body of the forwarded request. Used only for POST requests.
     body: dict[str, Any] | None = None
     #: Set by a forwarding node. The response is sent in frames, and the request is not passed to another voter.
     framed: bool = False

@@ -27,10 +27,13 @@ class NewAbTest(NewPlan, frozen=True, kw_only=True):
     """
 
     test_id: GauntletId | None = None
+    #: The first player.
     model_a: Text
+    #: The second player.
     model_b: Text
     #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
     target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
+    #: Play all `target_games` instead of stopping as soon as the result is significant.
     fixed: bool = False
     #: The smallest Elo difference to detect. Halving it requires about four times as many games.
     elo: Annotated[int, Meta(ge=1, le=4_000)] = DEFAULT_ELO
@@ -51,18 +54,25 @@ class AbTest(Struct, frozen=True):
 
     test_id: str
     config: str
+    #: One of: running, completed, cancelled, abandoned.
     status: str
+    #: The first player.
     a: str
+    #: The second player.
     b: str
     winner: str
     #: A one-sentence summary of the result so far.
     verdict: str
+    #: Number of games played so far.
     games: int
+    #: The maximum number of games, or the exact number if `fixed` is true.
     target_games: int
+    #: Whether the test plays a fixed number of games instead of stopping early.
     fixed: bool
     wins_a: int
     draws: int
     wins_b: int
+    #: The fraction of the points that `a` scored.
     score: float
     elo: float
     elo_low: float
@@ -102,9 +112,12 @@ class AbTestGames(ExternalGameResults, frozen=True, kw_only=True):
     test_id: GauntletId
     #: Accepted for compatibility with older scripts, but not stored.
     game_length: int = 0
+    #: Accepted for compatibility with older scripts, but not stored.
     metadata: dict[Short, Scalar] = {}
 
 
 class AbTestCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel an A/B test."""
+
     test_id: GauntletId
     reason: PlanReason = ""

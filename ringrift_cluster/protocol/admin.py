@@ -10,6 +10,8 @@ from statemachine.types import Id, Short
 
 
 class Shutdown(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to stop a node's process."""
+
     reason: Short = ""
     #: Default: the node that receives the request.
     node_id: Id | None = None
@@ -18,27 +20,43 @@ class Shutdown(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ShuttingDown(Struct, frozen=True):
+    """Confirms that a node has begun to shut down or restart."""
+
     node_id: str
+    #: A human-readable message.
     detail: str
 
 
 class RestartOrder(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to restart a node's process."""
+
     reason: Short = ""
     #: Default: the node that receives the request.
     node_id: Id | None = None
 
 
 class Pause(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to pause or resume scheduling in the whole cluster."""
+
+    #: True to pause, and false to resume.
     paused: bool
     reason: Short = ""
 
 
 class AdminHealth(Struct, frozen=True):
+    """The health of each component of one node."""
+
+    #: The result of the liveness probe.
     health: Health
+    #: The result of the readiness probe.
     readiness: Readiness
+    #: The status of the node's copy of the cluster state.
     replica: ReplicaStatus
+    #: The status of the agent, which runs the node's jobs.
     agent: AgentStatus
+    #: The status of each background task, by name.
     loops: dict[str, LoopStatus]
+    #: Number of streaming responses that the node is sending.
     open_streams: int
 
 
@@ -61,12 +79,18 @@ class StaleJob(Struct, frozen=True):
     peer: str
     #: `unknown` if the job belongs to an external worker rather than a node.
     peer_status: str
+    #: Time until the job's lease expires.
     lease_ends_in_ms: int
+    #: Time since the worker last reported.
     silent_ms: int = 0
     #: A request that requeues the work item immediately. Use it if the worker is dead.
     reset: SavedRequest | None = None
 
 
 class StaleJobs(Struct, frozen=True):
+    """The jobs whose workers have stopped reporting."""
+
+    #: The stale jobs.
     found: list[StaleJob]
+    #: A human-readable explanation of the result.
     detail: str

@@ -24,7 +24,10 @@ class ArtifactFilter(Cursor, frozen=True, kw_only=True):
 
 
 class ArtifactList(Struct, frozen=True):
+    """A page of artifacts, newest first."""
+
     artifacts: list[Artifact]
+    #: Number of artifacts in the cluster, regardless of the filters.
     total: int
     next: str
 
@@ -40,6 +43,7 @@ class ManifestList(Struct, frozen=True):
 class NodeFiles(Struct, frozen=True):
     """A page of one node's artifacts, newest first. A page may be short even if more pages follow."""
 
+    #: A summary of all files on the node.
     manifest: Manifest
     files: list[File]
     next: str
@@ -53,15 +57,22 @@ class MissingCopy(Struct, frozen=True):
     """A missing replica. A storage node must fetch it from `sources`, or `via` must upload it to an object store."""
 
     digest: str
+    #: The artifact kind, such as `games` or `model`.
     kind: str
     size_bytes: int
+    #: The node or object store that should receive the copy.
     target: str
+    #: The node that uploads the file, if `target` is an object store.
     via: str
+    #: The nodes that can provide the file.
     sources: tuple[str, ...]
 
 
 class DoubtedCopy(Struct, frozen=True):
+    """An artifact with copies that were reported as corrupt and have not been verified yet."""
+
     digest: str
+    #: The nodes whose copies await verification.
     holders: tuple[str, ...]
 
 
@@ -69,6 +80,7 @@ class Room(Struct, frozen=True):
     """The used space and the quota of a storage node. A quota of 0 means no quota."""
 
     node_id: str
+    #: The total size of the artifacts on the node.
     held_bytes: int
     quota_bytes: int
 
@@ -78,25 +90,35 @@ class SyncStatus(Struct, frozen=True):
 
     #: SYNCED if this page has no missing replicas, SYNCING if it has some, LOST if an artifact has no live replica.
     state: str
+    #: The replicas that have yet to be created.
     missing: list[MissingCopy]
+    #: The total size of the missing replicas.
     missing_bytes: int
     #: Artifacts that no live node can serve.
     lost: tuple[str, ...]
+    #: Artifacts with copies that were reported as corrupt and have not been verified yet.
     doubted: list[DoubtedCopy]
+    #: The space on each storage node.
     storage_nodes: list[Room]
+    #: The object stores that nodes can access.
     stores: list[str]
     #: Number of times that a sync has been requested.
     asked: int
+    #: The replication settings.
     rules: Artifacts
+    #: Number of artifacts in the cluster.
     total_files: int
     #: The `after` value for the next page, or 0 on the last page.
     next: int
+    #: The responding node.
     node_id: str
     #: This node's storage status, or None before its agent has started.
     node: StorageStatus | None
 
 
 class Sync(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request that all nodes replicate artifacts now."""
+
     reason: Short = ""
 
 

@@ -58,6 +58,7 @@ class Cursor(Page, frozen=True, kw_only=True):
 class Outcome(Struct, frozen=True):
     """The result of a command, and the Raft log index at which it was applied."""
 
+    #: The value that the command returned. Its form depends on the endpoint.
     result: Any
     index: int
 
@@ -74,6 +75,7 @@ class Outcomes(Struct, frozen=True):
     """One result per command, in request order."""
 
     results: list[Settled]
+    #: Number of commands that were rejected.
     rejected: int
     index: int
 
@@ -89,7 +91,9 @@ class GameConfigSelector(Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Identifies a game config, either by name or by board type and number of players."""
 
     config: Annotated[str, Meta(max_length=64)] = ""
+    #: The board, such as `hex8`. With `num_players`, it is an alternative to `config`.
     board_type: Annotated[str, Meta(max_length=56)] = ""
+    #: The number of players, if `board_type` is given.
     num_players: Annotated[int, Meta(ge=2, le=8)] = 2
 
     @property

@@ -32,7 +32,8 @@ class BranchStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     version: Short = ""
     #: Budget per run, in hours on the fastest machine that plays the game. 0 means no limit.
     gpu_hours: Annotated[float, Meta(ge=0, le=10**6)] = 0
-    #: Several runs show whether the settings are better, rather than one champion being stronger by chance.
+    #: Number of independent runs. Several runs show whether the settings are better, rather than one champion being
+    #: stronger by chance.
     runs: Annotated[int, Meta(ge=1, le=MAX_RUNS)] = 1
 
 
@@ -47,6 +48,7 @@ class PopulationStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
     parent: NamePart
     name: NamePart = "population"
+    #: Number of members.
     size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
     vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
     #: Total budget of all members, in hours on the fastest machine that plays the game.
@@ -68,6 +70,7 @@ class PopulationStarted(Struct, frozen=True):
 class BranchesStarted(Struct, frozen=True):
     """The runs of a new experiment branch. Each run is a game config of its own."""
 
+    #: The game config names of the runs.
     branches: list[str]
     #: Runs with unchanged settings, against which the other runs are compared.
     controls: list[str]
@@ -83,7 +86,9 @@ class BranchesStarted(Struct, frozen=True):
 class BranchChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A request to end a branch, to apply it to its parent (take over), or to undo that (take back)."""
 
+    #: The game config from which the branch was started.
     parent: NamePart
+    #: The name of the branch, without the parent's name.
     name: NamePart
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
 
@@ -99,8 +104,9 @@ class BranchMoved(Struct, frozen=True):
     """The parent's champion and changed settings after a branch was applied to the parent or reverted."""
 
     branch: str
-    #: The parent's current champion and its previous champion.
+    #: The parent's current champion.
     champion: str
+    #: The parent's previous champion.
     previous: str
     #: The settings that changed.
     settings: list[str]
@@ -117,6 +123,7 @@ class OwnSetting(Struct, frozen=True):
 
     #: The path of the field in the settings, or `version`.
     field: str
+    #: The branch's value.
     value: str
     #: The parent's current value, or its value before the branch was applied to it. Empty if the parent has none.
     parent: str
@@ -125,6 +132,7 @@ class OwnSetting(Struct, frozen=True):
 class BranchRun(Struct, frozen=True):
     """One run of an experiment branch. It is a game config with its own models, games and totals."""
 
+    #: The name of the run's game config.
     branch: str
     #: One of: running, completed, cancelled, failed, taken over.
     status: str
@@ -132,9 +140,11 @@ class BranchRun(Struct, frozen=True):
     reason: str
     #: True for a control run, which has unchanged settings and serves as the reference for the other runs.
     control: bool
+    #: The settings in which the run differs from its parent.
     differences: list[OwnSetting]
-    #: GPU-hours used, and the budget. A budget of 0 means no limit.
+    #: GPU-hours that the run has used.
     gpu_hours: float
+    #: The run's budget in GPU-hours. 0 means no limit.
     promised_gpu_hours: float
     #: GPU-hours that the parent had used when this run started. The totals of the run's models include them.
     start_gpu_hours: float
@@ -151,14 +161,19 @@ class BranchRun(Struct, frozen=True):
 class BranchReading(Struct, frozen=True):
     """The Elo difference between a branch and its parent or control runs, at equal machine time or cost."""
 
+    #: The resource of which both sides have used the same amount.
     at: Literal["machine time", "cost"]
     #: The machine time or cost that each side has used since the start.
     spent: str
-    #: The Elo difference (positive if the branch is stronger) and its 95 % confidence interval.
+    #: The Elo difference, which is positive if the branch is stronger.
     difference: int
+    #: The lower bound of the 95 % confidence interval of `difference`.
     low: int
+    #: The upper bound of that interval.
     high: int
+    #: `champions` compares two individual models. `settings` compares several runs of each side.
     about: Literal["champions", "settings"]
+    #: How the branch compares with the other side.
     verdict: Literal["better", "worse", "undecided"]
     #: The conclusion that the data supports, as a human-readable sentence.
     sentence: str
@@ -167,9 +182,11 @@ class BranchReading(Struct, frozen=True):
 class RatedMember(Struct, frozen=True):
     """The rating of one population member in a round of matches."""
 
+    #: The name of the member's game config.
     branch: str
-    #: Elo relative to the mean of all members, and its standard error.
+    #: Elo relative to the mean of all members.
     elo: int
+    #: The standard error of `elo`.
     stderr: int
     #: The member's values of the varied fields in this round.
     settings: dict[str, str]
@@ -184,7 +201,9 @@ class PopulationRound(Struct, frozen=True):
     members: list[RatedMember]
     #: The member that restarted from `strongest` with `settings`. Empty if no member was restarted.
     weakest: str
+    #: The member with the highest rating.
     strongest: str
+    #: The new values of the varied fields for the restarted member.
     settings: dict[str, str]
 
 
@@ -203,11 +222,13 @@ class PopulationView(Struct, frozen=True):
 class BranchView(Struct, frozen=True):
     """An experiment branch with all its runs."""
 
+    #: The game config from which the branch was started.
     parent: str
     name: str
+    #: Whether the branch is still running.
     running: bool
     runs: list[BranchRun]
-    #: Empty until there are results to compare.
+    #: The Elo comparisons of the branch with its parent or control runs. Empty until there are results to compare.
     readings: list[BranchReading]
     #: The next step, or what is needed to reach a conclusion.
     next: str

@@ -21,6 +21,7 @@ class CostRow(Struct, frozen=True):
 
     config: str
     node: str
+    #: Number of jobs.
     jobs: int
     cost: Cost
 
@@ -29,6 +30,7 @@ class ConfigCost(Struct, frozen=True):
     """The cost of one game config's jobs on all nodes."""
 
     config: str
+    #: Number of jobs.
     jobs: int
     cost: Cost
 
@@ -37,7 +39,9 @@ class NodeCost(Struct, frozen=True):
     """The bill of one machine. Machine time is GPU time or, on a machine without GPUs, CPU slot time."""
 
     node: str
+    #: The cost of the machine while it was up.
     bill: Cost
+    #: The part of `bill` that no job used.
     idle: Cost
     #: The current hourly price. Null if unknown.
     cents_per_hour: float | None
@@ -50,6 +54,7 @@ class CostTable(Struct, frozen=True):
     hours: float
     #: The cost of all jobs.
     total: Cost
+    #: The cost of the jobs for each combination of game config and node.
     rows: list[CostRow]
     #: The Elo gain of each config's champion since the start of the period.
     elo: dict[str, float]
@@ -59,7 +64,9 @@ class CostTable(Struct, frozen=True):
     bill: Cost | None = None
     #: The part of `bill` that no job used, including the time of lost jobs.
     idle: Cost | None = None
+    #: The bill of each machine.
     nodes: list[NodeCost] = []
+    #: The cost of each game config's jobs.
     configs: list[ConfigCost] = []
     #: False below feature level 4, where current prices are applied to the whole period.
     historical_prices: bool = False

@@ -11,11 +11,15 @@ from statemachine.types import Id
 
 
 class DoctorRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to run diagnostic checks on a machine."""
+
     #: A node or an SSH host. Default: the node that receives the request.
     node_id: Id | None = None
 
 
 class CheckStatus(StrEnum):
+    """The result of a diagnostic check."""
+
     OK = "ok"
     #: The node works, but something needs attention.
     WARNING = "warning"
@@ -30,12 +34,15 @@ class DoctorCheck(Struct, frozen=True):
     #: One of: interpreter, job, gpu, disk, filesystem, clock, voters.
     name: str
     status: CheckStatus
+    #: A description of the finding.
     detail: str
     #: The recommended fix. Present for every warning and failure.
     fix: str = ""
 
 
 class DoctorReport(Struct, frozen=True):
+    """The results of the diagnostic checks of one machine."""
+
     node_id: str
     #: True if no check failed. Warnings are ignored.
     healthy: bool

@@ -39,11 +39,16 @@ class RankingTable(Struct, frozen=True):
 class Generation(Struct, frozen=True):
     """One model in a config's history, with its current rating and the times of its creation and promotion."""
 
+    #: The model's number within its config, such as 12 for `g12`.
     generation: int
+    #: The digest of the model.
     model: str
+    #: One of: candidate, champion, former, rejected.
     status: str
     elo: float
+    #: The standard error of `elo`.
     stderr: float
+    #: Number of games on which the rating is based.
     games: int
     #: Whether the rating is comparable with the ratings of other configs and of baselines.
     anchored: bool

@@ -14,7 +14,9 @@ class MachineView(Struct, frozen=True):
     """A machine in the inventory, and the node that runs on it."""
 
     name: str
+    #: The inventory entry.
     machine: Machine
+    #: The version of the entry, for use as `expected_version` in a change.
     version: int
     #: Empty if no node is known on this machine.
     node_id: str
@@ -22,10 +24,13 @@ class MachineView(Struct, frozen=True):
     #: is `no node`, `not expected` (it should not have one), `being rented` or `being given back`.
     state: str
     release: str
+    #: Whether the node is a Raft voter.
     votes: bool
 
 
 class Fleet(Struct, frozen=True):
+    """The machine inventory, compared with the nodes that have joined the cluster."""
+
     machines: list[MachineView]
     #: Nodes that match no machine in the inventory.
     unknown: list[str]
@@ -53,7 +58,10 @@ class ChangedMachine(Struct, frozen=True):
 
 
 class MachineChanges(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to add, change or remove entries of the machine inventory."""
+
     changes: Annotated[list[MachineChange], Meta(min_length=1)]
+    #: The author of the change, which is recorded with it.
     by: Short = ""
 
 
@@ -67,17 +75,23 @@ class Offered(Struct, frozen=True):
 class Recommendations(Struct, frozen=True):
     """The actions that the autoscaler would take now, and the reasons for them."""
 
+    #: The machines to launch.
     rent: list[Offered]
     #: The machines to terminate, each with the reason.
     end: dict[str, str]
-    #: The numbers of schedulable nodes, starting machines and pending work items.
+    #: Number of schedulable nodes.
     nodes: int
+    #: Number of machines that are starting.
     coming: int
+    #: Number of pending work items.
     waiting: int
+    #: The reason for the recommendation.
     because: str
     #: A one-sentence summary of the actual or proposed action, its reason and anything that blocks it.
     does: str = ""
-    #: The current and past cost of the cloud machines.
+    #: The current hourly cost of the cloud machines.
     cents_an_hour: int = 0
+    #: The cost of the cloud machines in the last 24 hours.
     cents_in_24_hours: int = 0
+    #: The cost of the cloud machines in the last 30 days.
     cents_in_30_days: int = 0

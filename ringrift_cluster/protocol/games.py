@@ -26,17 +26,22 @@ class GamesFilter(Cursor, frozen=True, kw_only=True):
 class GamesFile(Struct, frozen=True):
     """A stored games file. `model` identifies the model that played the games, and is empty if that is unknown."""
 
+    #: The digest of the file.
     file: str
     config: str
+    #: Number of games in the file.
     games: int
     created_at_ms: int
     model: str = ""
+    #: The name under which the file was registered.
     name: str = ""
     #: `games` for training data, or `records` for files that are never trained on.
     kind: str = "games"
 
 
 class GamesFiles(Struct, frozen=True):
+    """A page of the stored files of games."""
+
     files: list[GamesFile]
     next: str
 
@@ -48,7 +53,9 @@ class GameQuery(View, frozen=True, kw_only=True):
 class ShownGame(Struct, frozen=True):
     """One recorded game as a sequence of positions. `result` describes the outcome in words."""
 
+    #: The digest of the games file.
     file: str
+    #: The number of the game within the file.
     number: int
     result: str
     positions: tuple[Position, ...]
@@ -63,6 +70,7 @@ class Playing(Struct, frozen=True, forbid_unknown_fields=True):
     #: `champion`, a generation such as `g12`, or a prefix of the model's sha256.
     model: Short = "champion"
     config: Short = ""
+    #: The names of all moves so far, in order.
     moves: Annotated[tuple[Move, ...], Meta(max_length=MAX_MOVES)] = ()
     #: The human's player number, starting at 1.
     player: Annotated[int, Meta(ge=1, le=9)] = 1

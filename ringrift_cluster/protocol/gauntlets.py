@@ -30,7 +30,9 @@ class GauntletRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
     config: Id
     gauntlet_id: GauntletId | None = None
+    #: Determines the maximum number of games.
     mode: Thoroughness = Thoroughness.STANDARD
+    #: The candidate model.
     model: ModelName | None = None
     #: A player name as in a tournament: `g12`, `g12@gumbel-mcts:64`, `<sha256>@<harness>` or a baseline such as
     #: `random`.
@@ -54,6 +56,8 @@ class GauntletQuery(View, frozen=True, kw_only=True):
 
 
 class GauntletCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel a gauntlet (gating match)."""
+
     gauntlet_id: GauntletId
     reason: PlanReason = ""
 
@@ -76,6 +80,8 @@ class Statistic(Struct, frozen=True):
 
 
 class GauntletList(Struct, frozen=True):
+    """A page of gauntlets (gating matches)."""
+
     gauntlets: list[Gauntlet]
     next: str
     #: The SPRT state of each gauntlet, by gauntlet ID.

@@ -42,8 +42,11 @@ class History(Struct, frozen=True, rename={"begin": "from"}):
     A null value means that no sample was recorded.
     """
 
+    #: The start of the first interval, as a Unix time in seconds.
     begin: int
+    #: The length of each interval, in seconds.
     step: int
+    #: The values of each metric, by name.
     series: dict[str, list[float | None]]
     #: Alerts predicted from the trend of the last hours. Voters also list them in the `alarms` of `/status`.
     warnings: tuple[Alarm, ...] = ()

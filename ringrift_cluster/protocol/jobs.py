@@ -18,7 +18,9 @@ class Start(Struct, frozen=True, forbid_unknown_fields=True):
 
     job: Id
     fence: Natural
+    #: The state of the job's process: `starting` or `running`.
     actual: Short = Actual.RUNNING
+    #: The time of the report on the sender's clock.
     at_ms: Natural = 0
 
 
@@ -33,13 +35,18 @@ class JobList(Struct, frozen=True):
     """The active jobs and, if requested, a page of finished jobs, newest first. `next` paginates `ended_jobs`."""
 
     active_jobs: list[Job]
+    #: Number of active jobs, including those that are not listed.
     active_total: int
     ended_jobs: list[Job]
     next: str
 
 
 class JobView(Struct, frozen=True):
+    """A job and its work item."""
+
+    #: The job.
     job: Job
+    #: The work item, or null if it is no longer retained.
     work: Work | None
 
 

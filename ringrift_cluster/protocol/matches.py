@@ -18,7 +18,9 @@ class NodeResults(Struct, frozen=True):
     An audit repeats an evaluation on another node.
     """
 
+    #: The comparison of each node's results with those of the other nodes.
     nodes: list[Deviation]
+    #: The evaluations that were repeated on another node.
     audits: list[Repeated]
 
 
@@ -47,5 +49,7 @@ class MatchList(Struct, frozen=True):
 
 
 class Voiding(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to exclude a match result from the ratings."""
+
     match_id: Id
     reason: Short

@@ -20,6 +20,8 @@ class ModelFilter(Cursor, frozen=True, kw_only=True):
 
 
 class ModelList(Struct, frozen=True):
+    """A page of models, and the current champions."""
+
     models: list[Model]
     #: The digest of each game config's champion.
     champions: dict[str, str]
@@ -38,6 +40,7 @@ class Opponent(Struct, frozen=True):
     `elo` is the model's Elo advantage, and `elo_low` to `elo_high` is its 95 % confidence interval.
     """
 
+    #: The opponent.
     player: str
     won: int
     drawn: int
@@ -72,6 +75,7 @@ class Promotion(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to promote a candidate or rejected model. `previous` guards against a concurrent change of champion."""
 
     config: Id
+    #: The name or digest of the model that becomes the champion.
     model: ModelName
     reason: Short
     #: The champion that the caller expects to replace. Default: the current champion.
@@ -85,9 +89,11 @@ class Rollback(Promotion, frozen=True, kw_only=True):
 class Keeping(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A request to pin or unpin a model, along with the games, parent model and code version needed to reproduce it."""
 
+    #: The name or digest of the model.
     model: ModelName
     #: Required if the model name exists in several configs.
     config: Annotated[str, Meta(max_length=64)] = ""
+    #: True to protect the model from deletion, and false to remove the protection.
     keep: bool = True
     #: Recorded in the event.
     reason: Short = ""
@@ -96,6 +102,7 @@ class Keeping(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class Remaking(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A request to reproduce a model by running its training job again."""
 
+    #: The name or digest of the model.
     model: ModelName
     #: Required if the model name exists in several configs.
     config: Annotated[str, Meta(max_length=64)] = ""
@@ -109,6 +116,7 @@ class Remade(Struct, frozen=True):
     """The work item that reproduces a model."""
 
     work_id: str
+    #: The status of the work item.
     status: str
     #: Differences from the conditions of the original training job.
     notes: list[str]

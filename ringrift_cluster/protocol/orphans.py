@@ -33,6 +33,8 @@ class OrphanPage(Struct, frozen=True):
 
 
 class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A request to register files that another cluster left on this cluster's nodes or buckets."""
+
     files: Annotated[list[RegisterOrphan], Meta(min_length=1, max_length=PAGE_FILES)]
     #: The origins of the files, by digest. Requires feature level 5.
     origins: Annotated[dict[str, Origin], Meta(max_length=PAGE_FILES)] = {}
@@ -57,8 +59,11 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
 
 
 class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to delete orphaned files, which belong to another cluster."""
+
     #: This node, or a bucket that this node audits.
     holder: Id
+    #: The files to delete.
     digests: Annotated[list[Digest], Meta(min_length=1, max_length=PAGE_FILES)]
 
 
@@ -69,9 +74,14 @@ class PurgedOrphans(Struct, frozen=True):
 
 
 class BucketClaim(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to make this cluster the owner of a bucket."""
+
     #: The bucket, as `store:...`.
     holder: Id
 
 
 class ClaimedBucket(Struct, frozen=True):
+    """The bucket that this cluster now owns."""
+
+    #: The bucket, as `store:...`.
     holder: str

@@ -25,6 +25,7 @@ class OutputFile(Struct, frozen=True):
     #: The path relative to the job's output directory.
     path: str
     digest: str
+    #: The artifact kind, such as `games` or `model`.
     kind: str
     size_bytes: int
     work_id: str
@@ -35,6 +36,8 @@ class OutputFile(Struct, frozen=True):
 
 
 class OutputList(Struct, frozen=True):
+    """A page of the files that work items produced."""
+
     outputs: list[OutputFile]
     next: str
 

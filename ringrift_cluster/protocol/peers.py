@@ -19,8 +19,12 @@ class PeerFilter(Cursor, frozen=True, kw_only=True):
 
 
 class PeerList(Struct, frozen=True):
+    """A page of the cluster's nodes."""
+
     peers: list[Peer]
+    #: Number of nodes that send heartbeats.
     alive: int
+    #: Number of nodes in the cluster, regardless of the filters.
     total: int
     next: str
 
@@ -28,8 +32,10 @@ class PeerList(Struct, frozen=True):
 class PeerView(Struct, frozen=True):
     """A node, its jobs, and the reason that it receives no more jobs. Older releases do not report the reason."""
 
+    #: The node.
     peer: Peer
     jobs: list[Job]
+    #: Why the node receives no more jobs.
     why: Why | None = None
     #: Artifacts whose only replica is on this node. Null in responses from releases before 0.4.0.
     last_copies: LastCopySummary | None = None
@@ -41,6 +47,7 @@ class GpuView(Struct, frozen=True):
     node_id: str
     node_status: str
     gpu: Gpu
+    #: The IDs of the jobs that run on the GPU.
     jobs: list[str]
     #: Why the GPU is drained. Empty if it is not drained.
     drained: str = ""
@@ -49,6 +56,8 @@ class GpuView(Struct, frozen=True):
 
 
 class GpuList(Struct, frozen=True):
+    """The GPUs of the cluster's nodes."""
+
     gpus: list[GpuView]
     total: int
     #: Number of GPUs that are healthy, not drained, and on a live, schedulable node.
@@ -58,15 +67,21 @@ class GpuList(Struct, frozen=True):
 class GpuUse(Struct, frozen=True):
     """The memory usage of one GPU, split between the cluster's jobs (where known) and other processes."""
 
+    #: The UUID of the GPU.
     gpu: str
     name: str
+    #: The total memory of the GPU.
     memory_bytes: int
     used_bytes: int
+    #: Memory used by processes outside this cluster.
     foreign_bytes: int
+    #: The bytes used by each job, by job ID.
     jobs: dict[str, int]
 
 
 class GpuUses(Struct, frozen=True):
+    """The memory usage of each GPU of a node."""
+
     gpus: list[GpuUse]
 
 
@@ -75,6 +90,8 @@ class NodeIdFilter(View, frozen=True, kw_only=True):
 
 
 class DrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to stop scheduling jobs on one GPU."""
+
     node_id: Id
     #: The UUID of the GPU.
     gpu: Id
@@ -84,11 +101,16 @@ class DrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
 
 
 class UndrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to resume scheduling jobs on a drained GPU."""
+
     node_id: Id
+    #: The UUID of the GPU.
     gpu: Id
 
 
 class Drain(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to stop scheduling jobs on a node."""
+
     #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
@@ -97,6 +119,8 @@ class Drain(DeduplicatedRequest, frozen=True, kw_only=True):
 
 
 class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to resume scheduling jobs on a drained node."""
+
     #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
@@ -104,6 +128,8 @@ class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
 
 # Defaults are omitted because releases before 0.4.0 reject the field `force`.
 class Removal(DeduplicatedRequest, frozen=True, kw_only=True, omit_defaults=True):
+    """A request to remove a node from the cluster."""
+
     node_id: Id
     reason: Short = ""
     force: Annotated[bool, Meta(description="Remove the node even if it has the last copy of a file.")] = False

@@ -11,6 +11,7 @@ class StageView(Struct, frozen=True):
     stage: str
     #: Number of work items whose job has started.
     running: int
+    #: Number of work items in the queue.
     pending: int
     #: A human-readable description of what the stage is doing, or why it is idle.
     state: str
@@ -19,6 +20,8 @@ class StageView(Struct, frozen=True):
 
 
 class Pipeline(Struct, frozen=True):
+    """The stages of one game config's training pipeline."""
+
     config: str
     stages: list[StageView]
     #: The cluster time at which the stages were examined. In a large cluster, the result is cached for up to a minute.
@@ -26,4 +29,6 @@ class Pipeline(Struct, frozen=True):
 
 
 class PipelineStatus(Struct, frozen=True):
+    """The state of the training pipeline of each game config."""
+
     configs: list[Pipeline]

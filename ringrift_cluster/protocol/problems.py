@@ -90,7 +90,10 @@ REPLICA_CODES = {kind.error: code for code, kind in ERROR_KINDS.items() if kind.
 
 
 class LeaderHint(Struct, frozen=True):
+    """The Raft leader that the responding node knows, to which the client can send the request instead."""
+
     node_id: str = ""
+    #: The leader's HTTP address, if known.
     address: str | None = None
 
 
@@ -99,7 +102,9 @@ class ProblemDocument(Struct, frozen=True, omit_defaults=True):
 
     code: str = ""
     detail: str = ""
+    #: The HTTP status code.
     status: int = 0
+    #: A short description of the error code.
     title: str = ""
     type: str = "about:blank"
     instance: str = ""

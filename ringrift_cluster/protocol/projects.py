@@ -18,8 +18,9 @@ class VersionView(Struct, frozen=True):
     #: Whether new jobs use this version.
     selected: bool
     size_bytes: int
-    #: The number of unfinished jobs that use this version, and the IDs of the first few.
+    #: Number of unfinished jobs that use this version.
     running: int
+    #: The IDs of the first few of those jobs.
     jobs: list[str]
     #: Nodes that have unpacked and built this version.
     ready: list[str]
@@ -28,6 +29,8 @@ class VersionView(Struct, frozen=True):
 
 
 class ProjectView(Struct, frozen=True):
+    """A project and its uploaded code versions."""
+
     name: str
     #: The project directory from which the first version was uploaded.
     checkout: str
@@ -38,6 +41,8 @@ class ProjectView(Struct, frozen=True):
 
 
 class ProjectList(Struct, frozen=True):
+    """The projects whose code has been uploaded to the cluster."""
+
     projects: list[ProjectView]
 
 
@@ -61,6 +66,8 @@ class Selection(DeduplicatedRequest, frozen=True, kw_only=True):
 
 
 class Selected(Struct, frozen=True):
+    """The result of registering or selecting a code version of a project."""
+
     project: str
     version: ProjectVersion
     #: The previously selected version. Empty for a new project.

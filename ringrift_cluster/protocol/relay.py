@@ -10,9 +10,11 @@ class ChannelRow(Struct, frozen=True):
 
     node_id: str
     voter: str
+    #: Seconds since the tunnel was opened.
     open_for_s: float
-    #: The total number of requests sent through the tunnel, and the number in progress.
+    #: The total number of requests sent through the tunnel.
     asked: int
+    #: Number of requests in progress.
     answering: int
 
 
@@ -20,13 +22,19 @@ class OwnChannel(Struct, frozen=True):
     """The reverse tunnel of a non-voting node. `voter` is empty while the tunnel is disconnected."""
 
     voter: str = ""
+    #: Seconds since the tunnel was opened.
     open_for_s: float = 0.0
+    #: Number of requests in progress.
     answering: int = 0
+    #: Number of times that the node has opened a tunnel.
     opened: int = 0
     last_error: str = ""
 
 
 class RelayStatus(Struct, frozen=True):
+    """The reverse tunnels through which voters reach nodes behind NAT."""
+
+    #: The open tunnels.
     channels: list[ChannelRow]
     #: Voters that did not report their tunnels.
     not_asked: list[str]
@@ -35,5 +43,7 @@ class RelayStatus(Struct, frozen=True):
 
 
 class Answered(Struct, frozen=True):
+    """Acknowledges a response that a node sent through its reverse tunnel."""
+
     #: Whether the relayed response was read to the end.
     wanted: bool

@@ -15,7 +15,9 @@ class KindShare(Struct, frozen=True):
     work_type: str
     #: `gpu` or `cpu`.
     on: str
+    #: The target share.
     wanted: float
+    #: The recent actual share.
     had: float
 
 
@@ -23,16 +25,25 @@ class ConfigShare(Struct, frozen=True):
     """The self-play share of one game config, as a fraction of 1, and the terms that add up to its priority."""
 
     config: str
+    #: The target share.
     wanted: float
+    #: The recent actual share.
     had: float
+    #: Number of active self-play jobs.
     running: int
+    #: The priority term from the config's `weight` setting.
     weight: float
+    #: The priority term for recent Elo gain, from 0 to 3.
     elo: float
+    #: The priority term for Elo gain per GPU-hour relative to the other configs, from -2 to 3.
     curriculum: float
+    #: The priority term from the config's `boost` setting.
     boost: float
+    #: The priority term that grows while the config has no self-play jobs, from 0 to 5.
     starvation: float
-    #: Recent Elo gain per GPU-hour of all the config's jobs, and its standard error. Null if there is too little data.
+    #: Recent Elo gain per GPU-hour of all the config's jobs. Null if there is too little data.
     elo_per_gpu_hour: float | None
+    #: The standard error of `elo_per_gpu_hour`.
     error: float | None
     #: Why less self-play is queued than the config's share allows.
     held_back: str = ""
@@ -65,6 +76,7 @@ class RankedNode(Struct, frozen=True):
     suits: bool
     #: True if the node's CPU cores or memory are nearly exhausted.
     loaded: bool
+    #: Number of free CPU slots.
     free_slots: int
     #: Number of recent job failures on the node.
     failures: int
@@ -89,28 +101,41 @@ class LearntSpeed(Struct, frozen=True):
     #: Number of jobs that share the GPU.
     sharers: int
     games_per_hour: int
+    #: Number of jobs that were measured.
     jobs: int
 
 
 class Diversity(Struct, frozen=True):
     """The mix of games in recent self-play jobs, as fractions of all their games."""
 
+    #: Number of jobs that were examined.
     jobs: int
+    #: The fraction of games by board.
     boards: dict[str, float]
+    #: The fraction of games by number of players.
     players: dict[str, float]
+    #: The fraction of games by engine.
     engines: dict[str, float]
-    #: Keyed by the number of simulations per move.
+    #: The fraction of games by number of simulations per move.
     difficulty: dict[str, float]
+    #: The fraction of games by opponent. `itself` means that the model played against itself.
     opponents: dict[str, float]
 
 
 class Schedule(Struct, frozen=True):
+    """How the scheduler divides machine time among work types and game configs."""
+
+    #: The share of each work type.
     kinds: list[KindShare]
+    #: The self-play share of each game config.
     configs: list[ConfigShare]
+    #: The target number of self-play jobs on each node.
     nodes: list[NodeTarget]
     #: Number of jobs that may share one GPU, by GPU name.
     jobs_per_gpu: dict[str, int]
+    #: The measured job speeds, by work type, game config and device.
     speeds: list[LearntSpeed]
+    #: The mix of games in recent self-play jobs.
     lately: Diversity
     #: Disabled configs, which have no share.
     disabled: list[str] = []

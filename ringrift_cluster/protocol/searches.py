@@ -19,6 +19,7 @@ class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
     high: int | float = 0
     #: Search on a logarithmic scale, as is usual for a learning rate.
     log: bool = False
+    #: Whether the parameter takes only whole numbers.
     integer: bool = False
     #: The initial value. Default: the middle of the range.
     start: int | float | None = None
@@ -35,13 +36,16 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     Candidates play against the current weights, and self-play uses the best weights after they win a test.
     """
 
-    #: Optional if the weights of the config's heuristic are known. A parameter name may contain spaces.
+    #: The range of each parameter, by name. Optional if the weights of the config's heuristic are known. A parameter
+    #: name may contain spaces.
     space: dict[ParameterName, Range] = {}
     search_id: SearchId | None = None
     evaluation: NewWork | None = None
     #: The count or metric in the evaluation's result that is used as the fitness.
     measure: Short = ""
+    #: Whether a higher fitness is better.
     maximize: bool = False
+    #: The maximum number of generations.
     generations: Annotated[int, Meta(ge=1, le=10**6)] = 100
     #: Number of candidates per generation. 0 selects 4 + 3 ln(number of parameters).
     population_size: Annotated[int, Meta(ge=0, le=1000)] = 0
@@ -70,6 +74,7 @@ class SearchFilter(Cursor, frozen=True, kw_only=True):
 class Candidate(Struct, frozen=True):
     """One candidate of the current generation. `fitness` is null until the candidate has been evaluated."""
 
+    #: The number of the candidate within its generation.
     individual_idx: int
     params: dict[str, str]
     fitness: float | None
@@ -106,9 +111,13 @@ class SearchState(Struct, frozen=True):
 
     search_id: str
     status: str
+    #: The current generation.
     generation: int
+    #: The maximum number of generations.
     generations: int
+    #: Number of evaluations that reported a fitness.
     evaluations: int
+    #: Number of evaluations that failed.
     failures: int
     best: Best | None
     reason: str
@@ -125,6 +134,8 @@ class SearchState(Struct, frozen=True):
 
 
 class SearchList(Struct, frozen=True):
+    """A page of parameter searches."""
+
     searches: list[SearchState]
     next: str
 
@@ -134,6 +145,7 @@ class SearchReport(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     search_id: SearchId
     generation: Natural
+    #: The number of the candidate within its generation.
     individual_idx: Natural
     fitness: int | float | None = None
     error: Short = ""
@@ -141,6 +153,8 @@ class SearchReport(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class SearchCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel a parameter search."""
+
     search_id: SearchId
     reason: Short = ""
 
@@ -152,5 +166,6 @@ class SearchApply(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """
 
     search_id: SearchId
+    #: The name of the cluster setting to change.
     setting: Id
     path: Short = "defaults"

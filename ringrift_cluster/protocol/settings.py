@@ -16,11 +16,15 @@ class SettingView(Struct, frozen=True):
     name: str
     value: Raw
     version: int
+    #: The author of the last change.
     by: str
+    #: The time of the last change.
     at_ms: int
 
 
 class SettingList(Struct, frozen=True):
+    """The cluster settings."""
+
     settings: list[SettingView]
 
 
@@ -29,6 +33,7 @@ class Change(DeduplicatedRequest, frozen=True, kw_only=True):
 
     value: Raw
     expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
+    #: The author of the change, which is recorded with it.
     by: Annotated[str, Meta(max_length=256)] = ""
 
 
@@ -36,4 +41,5 @@ class SettingRemoval(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to remove a setting. `name` has the form controller/NAME."""
 
     name: Id
+    #: The author of the change, which is recorded with it.
     by: Annotated[str, Meta(max_length=256)] = ""

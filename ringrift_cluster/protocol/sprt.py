@@ -32,8 +32,9 @@ class SprtStatus(Struct, frozen=True):
     method: str
     #: Whether `llr` is exact. Tests that were started below feature level 4 use a normal approximation.
     exact: bool
-    #: The Elo advantage under H0 and under H1.
+    #: The Elo advantage under H0.
     elo0: float
+    #: The Elo advantage under H1.
     elo1: float
     #: Whether `elo0` and `elo1` are in normalized Elo instead of logistic Elo.
     normalized: bool

@@ -24,6 +24,7 @@ class ItemState(Struct, frozen=True, omit_defaults=True):
     attempts: int
     host: str = ""
     reason: str = ""
+    #: The hosts on which the item's jobs failed.
     failed_on: tuple[str, ...] = ()
 
 
@@ -57,12 +58,15 @@ class SshTournament(Struct, frozen=True):
 
     run_id: str
     status: str
+    #: Number of completed work items.
     items_done: int
     items_total: int
+    #: Number of work items by status.
     by_status: dict[str, int]
     games_done: int
     games_total: int
     items: list[ItemState]
+    #: The results of each pair of participants.
     pairs: list[Pair]
     standings: list[Standing]
 
@@ -79,20 +83,26 @@ class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     run_id: RunId
     board: NamePart
     num_players: Annotated[int, Meta(ge=2, le=8)] = 2
-    #: A list of participants, or a string such as "D1-D6" or "D1,D3,random".
+    #: The participants, as a list or as a string such as "D1-D6" or "D1,D3,random".
     tiers: str | tuple[NamePart, ...] = ()
     #: Alias of `tiers`.
     participants: str | tuple[NamePart, ...] = ()
     #: The names of host/NAME settings. Default: all hosts.
     hosts: tuple[Id, ...] = ()
+    #: Number of games for each pair of participants.
     games_per_matchup: Annotated[int, Meta(ge=1, le=10**6)] = 50
     #: Number of games per work item. 0 puts all games of a pair into one item.
     games_per_shard: Annotated[int, Meta(ge=0, le=10**6)] = 0
     seed: Annotated[int, Meta(ge=0, le=2**31 - 1)] = 1
+    #: Passed to the job template as a parameter of the same name.
     think_time_scale: Annotated[float, Meta(gt=0, le=1000)] = 1.0
+    #: Passed to the job template as a parameter of the same name.
     max_moves: Annotated[int, Meta(ge=1, le=10**6)] = 10_000
+    #: Passed to the job template as a parameter of the same name.
     wilson_confidence: Annotated[float, Meta(gt=0, lt=1)] = 0.95
+    #: Passed to the job template as a parameter of the same name.
     nn_model_id: Short = ""
+    #: Maximum run time of one job, in seconds.
     job_timeout_sec: Annotated[float, Meta(gt=0, le=10**6)] = 21_600.0
     #: Number of retries after the first attempt.
     retries: Annotated[int, Meta(ge=0, le=99)] = 3
@@ -118,9 +128,13 @@ class Shard(Struct, frozen=True, omit_defaults=True):
 
 
 class SshTournamentStarted(Struct, frozen=True):
+    """The work items of a new tournament run on SSH hosts."""
+
     run_id: str
+    #: `started`, `repeated` if all items already existed, or `planned` for a dry run.
     status: str
     hosts: list[str]
+    #: Number of pairs of participants.
     matchups: int
     items: list[Shard]
     index: int
@@ -131,8 +145,12 @@ class SshTournamentQuery(Cursor, frozen=True, kw_only=True):
 
 
 class SshTournamentLine(Struct, frozen=True):
+    """A summary of one tournament run on SSH hosts."""
+
     run_id: str
+    #: One of: running, completed, cancelled, failed.
     status: str
+    #: Number of completed work items.
     items_done: int
     items_total: int
 
@@ -145,6 +163,8 @@ class SshTournamentList(Struct, frozen=True):
 
 
 class SshTournamentCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel a tournament run on SSH hosts."""
+
     run_id: RunId
     reason: Short = ""
 

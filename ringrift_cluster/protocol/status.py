@@ -23,12 +23,15 @@ class LoopStatus(Struct, frozen=True):
     success_rate: float = 100.0
     #: The error of the last run. Empty if it succeeded.
     last_error: str = ""
-    #: For a task name of the legacy orchestrator: the task that replaces it, and a description of that task.
+    #: For a task name of the legacy orchestrator: the task that replaces it.
     done_by: str = ""
+    #: A description of the task.
     does: str = ""
 
 
 class Queue(Struct, frozen=True):
+    """The numbers of work items in the queue, including finished items that are still retained."""
+
     total: int
     by_status: dict[str, int]
     #: Number of unfinished items, by work type and status.
@@ -36,15 +39,21 @@ class Queue(Struct, frozen=True):
 
 
 class JobsHealth(Struct, frozen=True):
+    """The health of the agent that runs this node's jobs."""
+
     healthy: bool
     jobs_active: int
-    #: Unix time in seconds.
+    #: Unix time of the agent's last iteration, in seconds.
     last_pass: float
+    #: Why the agent does not accept jobs. Empty if it does.
     not_ready: str = ""
 
 
 class SyncHealth(Struct, frozen=True):
+    """The health of artifact replication on this node."""
+
     healthy: bool
+    #: Number of artifacts in the cluster.
     artifacts: int
     #: Unix time in seconds at which this node last checked its artifacts.
     last_sync: float
@@ -52,7 +61,10 @@ class SyncHealth(Struct, frozen=True):
 
 
 class SchedulerHealth(Struct, frozen=True):
+    """The health of the self-play scheduler."""
+
     healthy: bool
+    #: Number of game configs that have recorded totals.
     configs_weighted: int
 
 
@@ -67,10 +79,14 @@ class Managers(Struct, frozen=True):
 class Subscriptions(Struct, frozen=True):
     """Whether the consumers of the Raft log (the executor, the ratings and the controllers) are receiving updates."""
 
+    #: Whether the agent that runs jobs is healthy.
     daemon_events: bool
+    #: Whether this node is following the Raft log.
     feedback_signals: bool
+    #: Whether this node is following the Raft log and all its background tasks are healthy.
     manager_events: bool
     all_healthy: bool
+    #: The names of the fields above that are false.
     critical_failed: list[str]
 
 
@@ -90,26 +106,42 @@ class StatusQuery(View, frozen=True, kw_only=True):
 class Status(Struct, frozen=True):
     """The status of this node and the cluster. It uses only precomputed values, so it requires no table scan."""
 
+    #: The responding node.
     node_id: str
     cluster_id: str
+    #: The release that this node runs.
     version: str
+    #: This node's Raft role: leader, voter, candidate or follower.
     role: str
     is_leader: bool
     leader_id: str | None
     leader_address: str | None
+    #: Number of nodes that send heartbeats.
     alive_peers: int
+    #: Number of nodes in the cluster.
     total_peers: int
+    #: Alias of `total_peers`.
     known_peers: int
     uptime_seconds: float
+    #: Number of active self-play jobs.
     selfplay_jobs: int
+    #: Number of active training jobs.
     training_jobs: int
+    #: Number of active jobs by work type.
     jobs: dict[str, int]
+    #: The numbers of work items.
     work_queue: Queue
+    #: The health of job execution, artifact replication and scheduling.
     managers: Managers
+    #: The status of each background task, by name.
     loops: dict[str, LoopStatus]
+    #: Whether this node's components are receiving updates of the cluster state.
     event_subscription_status: Subscriptions
+    #: The node IDs of the Raft voters.
     voters: tuple[str, ...]
+    #: On the leader, the voters that responded recently. On other nodes, the connected voters.
     voters_heard: tuple[str, ...]
+    #: Whether a leader is known and this node has not halted.
     voter_quorum_ok: bool
     ready: bool
     term: int
@@ -123,11 +155,15 @@ class Status(Struct, frozen=True):
     clock_ms: int
     #: Number of entries that are committed but not yet applied on this node.
     lag: int
+    #: Time since the last contact with the leader (on the leader: with a quorum).
     contact_age_ms: int
     feature_level: int
+    #: Whether scheduling is paused in the whole cluster.
     paused: bool
     pause_reason: str
+    #: Why this node has stopped applying the Raft log, or null.
     halted: str | None
+    #: Why this node is read-only, or null.
     read_only: str | None
     #: Voters that were rejected, or excluded because their disk lost data, with the reasons.
     refused: Mapping[str, str]
@@ -135,7 +171,9 @@ class Status(Struct, frozen=True):
     exposure: str
     #: Messages about problems on this node's machine that need an operator's attention.
     complaints: tuple[str, ...]
+    #: The totals of each game config.
     totals: dict[str, Totals]
+    #: The digest of each game config's champion.
     champions: dict[str, str]
     #: Why no job is running although items are pending.
     stalled: Why | None
@@ -180,6 +218,7 @@ class Health(Struct, frozen=True):
     status: str
     healthy: bool
     node_id: str
+    #: The node's Raft role: leader, voter, candidate or follower.
     role: str
     leader_id: str | None
     uptime_seconds: float
@@ -194,11 +233,15 @@ class Probed(Struct, frozen=True):
     """Whether this node can reach another node at that node's registered address."""
 
     peer: str
+    #: Whether the other node responded.
     answers: bool
 
 
 class Readiness(Struct, frozen=True):
+    """The result of the readiness probe."""
+
     ready: bool
+    #: Why the node is not ready, or why it is read-only.
     reason: str
 
 
@@ -206,8 +249,11 @@ class LoopProgress(Struct, frozen=True):
     """The totals of games, training jobs and promotions for each game config, and the size of the queue."""
 
     totals: dict[str, Totals]
+    #: The digest of each game config's champion.
     champions: dict[str, str]
+    #: Number of pending work items.
     pending: int
+    #: Number of running work items.
     running: int
     clock_ms: int
 
@@ -216,19 +262,29 @@ class ProblemKind(Struct, frozen=True):
     """One error code, as listed by `/problems`."""
 
     code: str
+    #: The HTTP status code.
     status: int
     title: str
+    #: The value of the `Retry-After` header, or null if the error has none.
     retry_after_seconds: int | None
 
 
 class ProblemKinds(Struct, frozen=True):
+    """The error codes that the API can return."""
+
     problems: list[ProblemKind]
 
 
 class Banner(Struct, frozen=True):
+    """Identifies the service and the responding node."""
+
+    #: Always `ringrift-cluster`.
     service: str
+    #: The release that the node runs.
     version: str
     node_id: str
+    #: The node's Raft role: leader, voter, candidate or follower.
     role: str
     leader_id: str | None
+    #: The path of the OpenAPI document.
     documentation: str = "/openapi.json"

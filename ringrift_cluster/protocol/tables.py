@@ -67,16 +67,21 @@ class JobRow(Struct, frozen=True):
     #: Whether the job's node is alive, and so can serve its logs and curves. False for an external worker.
     node_alive: bool
     status: str
+    #: When the job was assigned to its node.
     granted_at_ms: int
     #: The time from the start of the process until the job finished, or until now. 0 if the job has not started.
     duration_ms: int
+    #: The progress that the job has reported, such as the number of games.
     counts: dict[str, int]
+    #: The target value of each count.
     total: dict[str, int]
     #: The first line of the job's error.
     error: str
 
 
 class JobTable(Struct, frozen=True):
+    """A page of job summaries."""
+
     rows: list[JobRow]
     #: The number of rows that match the query, on all pages.
     total: int
@@ -92,6 +97,7 @@ class WorkRow(Struct, frozen=True):
     config: str
     status: str
     priority: int
+    #: Number of jobs that actually started.
     attempts: int
     created_at_ms: int
     #: The first line of the latest error, or of the reason why the item finished.
@@ -99,6 +105,8 @@ class WorkRow(Struct, frozen=True):
 
 
 class WorkTable(Struct, frozen=True):
+    """A page of work item summaries."""
+
     rows: list[WorkRow]
     #: The number of rows that match the query, on all pages.
     total: int
@@ -156,6 +164,7 @@ class NodeSummary(Struct, frozen=True):
     capacity: Capacity
     #: The ISO 4217 code of the currency of the prices.
     currency: str
+    #: Number of nodes by state.
     by_state: dict[str, int]
     #: The nodes that should be running but miss heartbeats, each with the time of its last heartbeat.
     unreachable: dict[str, int]
@@ -168,6 +177,8 @@ class NodeSummary(Struct, frozen=True):
 
 
 class NodeTable(Struct, frozen=True):
+    """A page of node summaries, and totals for all nodes."""
+
     rows: list[NodeRow]
     #: The number of rows that match the query, on all pages.
     total: int

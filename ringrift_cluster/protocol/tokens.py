@@ -14,16 +14,23 @@ class TokenView(Struct, frozen=True):
 
     name: str
     scope: Scope
+    #: For a token with the node scope, the node that it may act for.
     node_id: str
     created_at_ms: int
+    #: When the token expires, or 0 if it never expires.
     expires_at_ms: int
+    #: The name of the join token that was exchanged for this token, if any.
     bought_with: str
+    #: Number of nodes that may join with a join token. 0 means no limit.
     uses: int
+    #: Number of times that a join token has been used.
     used: int
     ended: str
 
 
 class TokenList(Struct, frozen=True):
+    """The API tokens, without their secrets."""
+
     tokens: list[TokenView]
     total: int
     clock_ms: int
@@ -38,6 +45,8 @@ class OwnToken(Struct, frozen=True):
 
 
 class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to create an API token."""
+
     name: TokenName
     scope: Scope
     #: For a token with the node scope, the node that it may act for.
@@ -63,6 +72,8 @@ class Made(Struct, frozen=True):
 
 
 class Revocation(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to revoke an API token."""
+
     name: TokenName
     reason: Short = ""
     #: For a join token: also revoke the tokens of the nodes that joined with it.
@@ -80,5 +91,8 @@ class Joining(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Joined(Struct, frozen=True):
+    """Confirms that a join token was exchanged for a node token."""
+
+    #: The name of the new node token.
     name: str
     index: int

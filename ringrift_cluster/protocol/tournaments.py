@@ -72,11 +72,13 @@ class Place(Struct, frozen=True):
     lost: int
     #: The points of the player's opponents, used as a tie-breaker.
     opponents: float
+    #: The points from individual games: 1 for a win and 0.5 for a draw.
     game_points: float
     games: int
-    #: Elo relative to the mean of all players, and the half-width of its 95 % confidence interval. Null until all
-    #: players are connected by games, directly or through other players.
+    #: Elo relative to the mean of all players. Null until all players are connected by games, directly or through other
+    #: players.
     elo: float | None
+    #: The half-width of the 95 % confidence interval of `elo`.
     elo_error: float | None
     #: Why the player is out of the tournament.
     note: str
@@ -90,10 +92,12 @@ class Tournament(Struct, frozen=True):
     format: str
     status: str
     winner: str
+    #: Why the tournament ended.
     reason: str
     description: str
+    #: Number of games per match.
     games: int
-    #: Excludes byes.
+    #: Number of finished matches, excluding byes.
     matches_done: int
     matches: list[MatchView]
     standings: list[Place]
@@ -105,13 +109,18 @@ class TournamentQuery(View, frozen=True, kw_only=True):
 
 
 class TournamentLine(Struct, frozen=True):
+    """A summary of one tournament."""
+
     tournament_id: str
     config: str
     format: str
     status: str
+    #: Number of players.
     players: int
+    #: Number of games per match.
     games: int
     winner: str
+    #: Why the tournament ended.
     reason: str
     description: str = ""
     #: The short display name of the winner, such as `g12`.
@@ -129,12 +138,16 @@ class MatchGames(ExternalGameResults, frozen=True, kw_only=True):
     """Externally played games to record for an open tournament match. `winner` is one of the players, or `draw`."""
 
     tournament_id: GauntletId
+    #: The first player.
     a: Id
+    #: The second player.
     b: Id
     #: Default: the open match between these two players.
     match: Annotated[str, Meta(max_length=32)] = ""
 
 
 class TournamentCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel a tournament."""
+
     tournament_id: GauntletId
     reason: PlanReason = ""

@@ -11,10 +11,13 @@ from statemachine.types import Id
 
 
 class Try(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to run a job template once as a trial, outside the work queue."""
+
     #: The template, in the format of a template/NAME setting.
     template: Raw
     #: Default: the node that receives the request.
     node_id: Id | None = None
+    #: The values of the template's parameters.
     params: dict[str, str] = {}
     #: The path of each input on the node that runs the trial, by input name.
     inputs: dict[str, str] = {}

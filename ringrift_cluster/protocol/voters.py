@@ -12,9 +12,13 @@ from statemachine.types import Id
 
 
 class Leader(Struct, frozen=True):
+    """The current Raft leader, as the responding node sees it."""
+
     leader_id: str | None
+    #: The HTTP address of the leader, if known.
     address: str | None
     term: int
+    #: The responding node.
     node_id: str
     is_leader: bool
 
@@ -28,12 +32,17 @@ class VoterRow(Struct, frozen=True):
 
     node_id: str
     raft_address: str
+    #: The voter's HTTP address.
     address: str
+    #: The ID of the voter's Raft log.
     log_id: str
     role: str
     state: str
+    #: The last Raft log index that the leader knows to be stored on this voter.
     match: int
+    #: Number of log entries by which the voter is behind.
     lag: int
+    #: Time since the voter's last response.
     silent_ms: int
     detail: str = ""
 
@@ -42,6 +51,7 @@ class VoterList(Struct, frozen=True):
     """The current voters. `index` is the Raft log entry that set them. If there is no leader, `note` explains why."""
 
     voters: list[VoterRow]
+    #: The index of the Raft log entry that set the voters.
     index: int
     leader_id: str | None
     note: str = ""
@@ -66,7 +76,11 @@ class VoterHealth(Struct, frozen=True):
 
 
 class LeaderChange(Struct, frozen=True):
+    """The election of a Raft leader."""
+
+    #: The time of the election.
     at_ms: int
+    #: The node that was elected.
     leader_id: str
     term: int
 
@@ -91,6 +105,8 @@ class Quorum(Struct, frozen=True):
 
 
 class VoterChange(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to add or remove a Raft voter."""
+
     node_id: Id
 
 
@@ -103,15 +119,21 @@ class VotersChanged(Struct, frozen=True):
 
 
 class Transfer(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to transfer the Raft leadership to another voter."""
+
     #: The voter that becomes the leader. Default: the most up-to-date voter.
     target: Id | None = None
 
 
 class Transferred(Struct, frozen=True):
+    """The leader after a leadership transfer."""
+
     leader_id: str
 
 
 class FeatureLevel(Struct, frozen=True):
+    """The cluster's feature level, and the nodes that prevent raising it."""
+
     #: The cluster's current feature level.
     level: int
     #: The highest level that the responding node's release supports.
@@ -121,6 +143,8 @@ class FeatureLevel(Struct, frozen=True):
 
 
 class Raise(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to raise the cluster's feature level."""
+
     #: Must be one above the current level. Requesting the current level has no effect.
     level: Annotated[int, Meta(ge=1, le=1000)]
 
@@ -128,8 +152,11 @@ class Raise(Struct, frozen=True, forbid_unknown_fields=True):
 class Learner(Struct, frozen=True):
     """The addresses and the Raft log ID of a node that is ready to be added as a voter."""
 
+    #: The node's Raft address.
     raft: str
+    #: The node's HTTP address.
     url: str
+    #: The ID of the node's Raft log.
     log_id: str
 
 
@@ -143,8 +170,11 @@ class RaftStatus(Struct, frozen=True):
     """This node's view of Raft. `cluster_health` is healthy (all voters up), partial (a quorum) or unavailable."""
 
     node_id: str
+    #: Always true.
     raft_enabled: bool
+    #: Whether this node's copy of the cluster state is ready.
     raft_initialized: bool
+    #: Always `raft`.
     consensus_mode: str
     is_leader: bool
     leader_id: str | None
@@ -153,8 +183,10 @@ class RaftStatus(Struct, frozen=True):
     commit: int
     applied: int
     voters: tuple[str, ...]
+    #: On the leader, the voters that responded recently. On other nodes, the connected voters.
     voters_heard: tuple[str, ...]
     cluster_health: str
+    #: Unix time in seconds.
     timestamp: float
 
 

@@ -38,12 +38,16 @@ class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     work_id: Id | None = None
     #: The game config key, or an object of parameters that may include `board_type` and `num_players`.
     config: Config = ""
+    #: The board, such as `hex8`. With `num_players`, it is an alternative to `config`.
     board_type: Short = ""
     num_players: Annotated[int, Meta(ge=0, le=8)] = 0
     priority: Priority = 50
     template: Short = ""
+    #: The values of the template's parameters.
     params: dict[Short, Scalar] = {}
+    #: The files that the job needs.
     inputs: tuple[NewInput, ...] = ()
+    #: The IDs of the work items that must complete first.
     depends_on: tuple[Id, ...] = ()
     #: Default: the template's resource needs, or one CPU slot.
     needs: Needs | None = None
@@ -57,6 +61,8 @@ class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewItems(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to queue several work items."""
+
     items: list[NewWork]
 
 
@@ -79,8 +85,11 @@ class Added(Struct, frozen=True, omit_defaults=True):
 class AddedItems(Struct, frozen=True):
     """One result per submitted item, in request order."""
 
+    #: `added`, or `partial` if any item was rejected.
     status: str
+    #: Number of accepted items.
     count: int
+    #: Number of rejected items.
     rejected: int
     results: list[Added]
     index: int
@@ -89,11 +98,14 @@ class AddedItems(Struct, frozen=True):
 class Claim(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """An external worker's request for work items. A retry with the same `claim_id` returns the same items."""
 
+    #: The name of the worker.
     node_id: Id
     claim_id: Id | None = None
+    #: The work types that the worker can run.
     work_types: tuple[Id, ...] = ()
     #: Alias of `work_types`.
     capabilities: tuple[Id, ...] = ()
+    #: Claim only items of these game configs.
     configs: tuple[Id, ...] = ()
     max_items: Annotated[int, Meta(ge=1, le=256)] = 1
 
@@ -109,8 +121,11 @@ class Grant(Struct, frozen=True):
     params: dict[str, str]
     #: The digest of each input, by input name.
     inputs: dict[str, str]
+    #: The number of this attempt.
     attempt: int
+    #: The duration of the lease, which the worker must renew before it expires.
     lease_ms: int
+    #: Maximum run time of the job.
     timeout_ms: int
     #: Alias of `work`.
     work_id: str = ""
@@ -127,11 +142,15 @@ class Claimed(Struct, frozen=True):
 
 
 class Cancel(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to cancel a work item."""
+
     work_id: Id
     reason: Short = ""
 
 
 class Retry(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to queue a failed, cancelled or expired work item again."""
+
     work_id: Id
     reason: Short = ""
 
@@ -141,6 +160,8 @@ class PendingPage(Page, frozen=True, kw_only=True):
 
 
 class PendingItems(Struct, frozen=True):
+    """The pending work items, highest priority first."""
+
     items: list[Work]
     #: Total number of pending items.
     total: int
@@ -162,8 +183,11 @@ class WorkItems(Struct, frozen=True):
 class WorkView(Struct, frozen=True):
     """A work item, the reason for its status, its current or last job, and its recent jobs, newest first."""
 
+    #: The work item.
     work: Work
+    #: The explanation of the item's status.
     why: Why
+    #: The current or last job.
     job: Job | None
     jobs: list[Job]
     #: The code version, games and machine time of the current or last job.
@@ -180,10 +204,13 @@ class QueueStatus(Struct, frozen=True):
     """Queue counters, the first pending items, and the items that are claimed or running."""
 
     total_items: int
+    #: Number of items by status.
     by_status: dict[str, int]
+    #: Number of items by work type and status.
     by_type: dict[str, dict[str, int]]
     pending: list[Work]
     running: list[Work]
+    #: Whether scheduling is paused in the whole cluster.
     paused: bool
     is_leader: bool
     leader_id: str | None

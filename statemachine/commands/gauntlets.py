@@ -18,18 +18,28 @@ class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
     required_scope = Scope.SUBMIT
     feature = None
 
+    #: The ID of the gauntlet.
     gauntlet: GauntletId
     config: Id
+    #: The digest of the model to test.
     candidate: Digest
+    #: The player that the candidate must beat.
     opponent: Id
+    #: The players against which the candidate is rated, such as `random`.
     baselines: Annotated[tuple[Id, ...], Meta(max_length=8)] = ()
-    #: The Elo bounds of the SPRT, and its error rates in thousandths.
+    #: The candidate's Elo advantage under the SPRT's hypothesis H0.
     elo0: Elo = 0
+    #: The candidate's Elo advantage under H1.
     elo1: Elo = 70
+    #: The probability of accepting H1 if H0 is true, in thousandths.
     alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
+    #: The probability of accepting H0 if H1 is true, in thousandths.
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
+    #: The minimum number of games before a decision.
     floor_games: Annotated[int, Meta(ge=2, le=10**6)] = 100
+    #: The maximum number of games.
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] = 1000
+    #: Number of games against each baseline.
     baseline_games: Annotated[int, Meta(ge=0, le=10**6)] = 40
 
 

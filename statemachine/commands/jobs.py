@@ -43,13 +43,17 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
 
     job: Ref
     fence: Natural
+    #: The job's final counts, such as the number of games.
     counts: Counts = {}
+    #: Other results, such as the loss, as strings.
     metrics: Params = {}
     outputs: Annotated[tuple[Output, ...], Meta(max_length=1024)] = ()
+    #: For an evaluation job, the results of its games.
     match: MatchResult | None = None
     #: Whether the job was stopped early and saved a valid partial result.
     stopped: bool = False
     exit_code: int = 0
+    #: The time of the report on the sender's clock.
     at_ms: Natural = 0
 
 
@@ -64,8 +68,10 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     fence: Natural
     #: One of user, infrastructure, oom, cuda, preempted, timeout, hung, no_output, lost or stopped.
     error_class: Id
+    #: The error message.
     error: Annotated[str, Meta(min_length=1, max_length=4096)]
     exit_code: int = 0
+    #: The time of the report on the sender's clock.
     at_ms: Natural = 0
 
 

@@ -18,9 +18,11 @@ class RecordMatch(BaseCommand, frozen=True, tag="match.record"):
     required_scope = Scope.SUBMIT
     feature = None
 
+    #: The ID of the match.
     match: Id
     config: Id
     result: MatchResult
+    #: The node that played the games.
     peer: Annotated[str, Meta(max_length=128)] = ""
 
 

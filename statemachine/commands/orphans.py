@@ -35,6 +35,7 @@ class RegisterOrphan(BaseCommand, frozen=True, tag="orphans.register"):
     digest: Digest
     size_bytes: Natural
     artifact_kind: Id
+    #: The nodes and buckets that have a copy.
     holders: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=1024)]
     config: Annotated[str, Meta(max_length=64)] = ""
     name: Text = ""
@@ -43,9 +44,10 @@ class RegisterOrphan(BaseCommand, frozen=True, tag="orphans.register"):
     parent: Annotated[str, Meta(max_length=64)] = ""
     #: The code version that produced the file.
     version: Short = ""
-    #: The remaining fields apply to models, and describe them as they were in the other cluster.
+    #: For a model, its status in the other cluster. The remaining fields also apply only to models.
     status: ModelStatus = ModelStatus.CANDIDATE
     generation: Natural | None = None
+    #: Whether the model was protected from deletion.
     kept: bool = False
     derivation: Derivation | None = None
 

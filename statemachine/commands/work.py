@@ -23,8 +23,10 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     config: Annotated[str, Meta(max_length=64)] = ""
     priority: Priority = 50
     template: Annotated[str, Meta(max_length=64)] = ""
+    #: The values of the template's parameters.
     params: Params = {}
     inputs: Annotated[tuple[Input, ...], Meta(max_length=1024)] = ()
+    #: The IDs of the work items that must complete first.
     depends_on: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
     #: Resource requirements. Default: those of the template, or one CPU slot if the template has none.
     needs: Needs | None = None
@@ -35,7 +37,9 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     ttl_ms: Natural = 0
     #: A deduplication key. At most one unfinished item can have this key at a time.
     unique: Annotated[str, Meta(max_length=128)] = ""
+    #: The gauntlet for which the item plays games, if any.
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
+    #: The time of the request on the sender's clock.
     at_ms: Natural = 0
 
     @property

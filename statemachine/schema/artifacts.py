@@ -26,15 +26,22 @@ STORE = "store:"
 
 
 class Artifact(Struct, frozen=True, gc=False):
+    """A file that the cluster stores and replicates, identified by its digest."""
+
     digest: str
     size_bytes: int
+    #: The artifact kind, such as `games` or `model`.
     kind: str
     config: str
     seq: int
     created_at_ms: int
+    #: Counts that describe the contents, such as the number of games.
     counts: dict[str, int] = {}
+    #: The nodes and object stores that have a copy.
     holders: tuple[str, ...] = ()
+    #: The job that produced the file, if any.
     job: str = ""
+    #: The fencing token of that job.
     fence: int = 0
     name: str = ""
     #: The digest of the model that played these games, or from which this model was trained.

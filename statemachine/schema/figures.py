@@ -33,10 +33,12 @@ class Totals(Struct, frozen=True, gc=False):
     selfplay_jobs: int = 0
     training_jobs: int = 0
     evaluation_games: int = 0
+    #: Number of models of the config.
     generations: int = 0
     promotions: int = 0
     #: The value of `games` when the last training job completed. Negative for a branch that can train on older games.
     games_at_training: int = 0
+    #: The machine time and money that the config has used.
     spent: Annotated[Spent | UnsetType, SinceLevel(SPENDING_ACCOUNTING)] = UNSET
     #: For a branch, the number of games that its parent had trained on when the branch started.
     games_before: Annotated[int | UnsetType, SinceLevel(EXPERIMENT_BRANCHES)] = UNSET

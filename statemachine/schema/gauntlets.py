@@ -13,6 +13,8 @@ from statemachine.versioned_structs import SinceLevel
 
 
 class GauntletStatus(TextEnum):
+    """The state or verdict of a gating match."""
+
     RUNNING = "running"
     ACCEPTED = "accepted"
     REJECTED = "rejected"
@@ -24,16 +26,21 @@ class GauntletStatus(TextEnum):
 
 
 class Gauntlet(Struct, frozen=True, gc=False):
+    """A gating match, which decides whether a candidate model replaces the champion."""
+
+    #: The players and the test parameters.
     spec: StartGauntlet
     status: GauntletStatus
     seq: int
     started_at_ms: int
     #: The results against the opponent, from the candidate's point of view.
     tally: tuple[Tally, ...] = ()
+    #: Element h is the number of groups of games in which the candidate scored h half points.
     histogram: tuple[int, ...] = ()
     #: Number of games played against each baseline.
     baseline_games: dict[str, int] = {}
     finished_at_ms: int = 0
+    #: The statistics on which the decision was based.
     evidence: Evidence | None = None
     #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
     exact_llr: Annotated[bool | UnsetType, SinceLevel(EXACT_LLR)] = UNSET

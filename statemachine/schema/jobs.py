@@ -32,6 +32,8 @@ class Actual(TextEnum):
 
 
 class Desired(TextEnum):
+    """Whether the cluster wants a job to run or to stop."""
+
     RUN = "run"
     STOP = "stop"
 
@@ -63,9 +65,11 @@ class Membership(Struct, frozen=True, gc=False):
 
     #: The job ID of rank 0, which reports the gang's result.
     first_job: str
+    #: The member's number within the gang, starting from 0.
     rank: int
-    #: Whether this member has reached the start barrier, and the digest of the checkpoint that it restored.
+    #: Whether this member has reached the start barrier.
     ready: bool = False
+    #: The digest of the checkpoint that this member restored.
     checkpoint: str = ""
     #: Whether all members have reached the start barrier.
     may_start: bool = False
@@ -82,27 +86,42 @@ class Job(Struct, frozen=True, gc=False):
     work: str
     work_type: str
     config: str
+    #: The node or external worker that runs the job.
     peer: str
+    #: The incarnation of the node's process to which the job is assigned.
     incarnation: int
     fence: int
+    #: Whether the cluster wants the job to run or to stop.
     desired: Desired
+    #: The state of the job, as its node last reported it.
     actual: Actual
+    #: When the job was assigned to its node.
     granted_at_ms: int
+    #: The duration of the lease. The job is lost if the lease is not renewed within this time.
     lease_ms: int
     #: The last lease renewal, by a node heartbeat or, for a claimed job, by the external worker.
     renewed_at_ms: int
+    #: The resources that are reserved for the job.
     needs: Needs
+    #: Maximum run time of the job.
     timeout_ms: int
+    #: The ID of the claim, if an external worker claimed the item.
     claim: str = ""
+    #: The UUIDs of the GPUs that are assigned to the job.
     gpus: tuple[str, ...] = ()
     started_at_ms: int = 0
     finished_at_ms: int = 0
+    #: An explanation of the job's state, such as why it is being stopped.
     reason: str = ""
+    #: The progress that the job has reported, such as the number of games.
     counts: dict[str, int] = {}
+    #: The target value of each count.
     total: dict[str, int] = {}
+    #: When the counts last changed.
     progress_at_ms: int = 0
     #: The longest interval between two changes of the job's progress counts.
     silence_ms: int = 0
+    #: Other results that the job reported, such as the loss.
     metrics: dict[str, str] = {}
     outputs: tuple[Output, ...] = ()
     exit_code: int = 0
@@ -112,7 +131,7 @@ class Job(Struct, frozen=True, gc=False):
     placed: str = ""
     #: The error class, if the job is being stopped because of a failure.
     stop_class: str = ""
-    #: Unset and not serialized until the first restart, because most jobs never restart.
+    #: The restarts of the job's program on its node. Omitted until the first restart, because most jobs never restart.
     restarts: Restarts | UnsetType = UNSET
     #: The number of games to play, if the item lets the machine's speed determine it.
     games: Annotated[int | UnsetType, SinceLevel(SPEED_MEASUREMENT)] = UNSET

@@ -12,22 +12,30 @@ from statemachine.versioned_structs import SinceLevel
 
 
 class InPlan(Struct, frozen=True, gc=False):
-    """The plan for which a match was played, and the pairing within that plan."""
+    """The plan (tournament or A/B test) for which a match was played, and the pairing within that plan."""
 
+    #: The ID of the tournament or A/B test.
     plan: str
+    #: The ID of the pairing.
     meeting: str
 
 
 class Match(Struct, frozen=True, gc=False):
+    """The recorded games between two players."""
+
+    #: The ID of the match.
     match: str
     config: str
     result: MatchResult
+    #: When the result was recorded.
     at_ms: int
+    #: The node that played the games.
     peer: str = ""
     #: The gauntlet that counted this match, if any.
     gauntlet: str = ""
+    #: Why the match is excluded from the ratings. Empty if it counts.
     voided: str = ""
-    #: Unset for matches that are not part of a plan.
+    #: The tournament or A/B test that counted this match. Omitted if there is none.
     counted: Annotated[InPlan | UnsetType, SinceLevel(MATCH_PLANS)] = UNSET
 
 

@@ -13,6 +13,8 @@ from statemachine.versioned_structs import SinceLevel
 
 
 class ModelStatus(TextEnum):
+    """The stage of a model's life cycle."""
+
     #: The model is trained and awaits a gating decision.
     CANDIDATE = "candidate"
     #: The model plays the self-play games of its config.
@@ -32,19 +34,26 @@ class FailedTests(Struct, frozen=True, gc=False):
 
 
 class Model(Struct, frozen=True, gc=False):
+    """A trained or imported model of a game config."""
+
     digest: str
     config: str
+    #: The model's number within its config, such as 12 for `g12`.
     generation: int
     status: ModelStatus
     seq: int
     created_at_ms: int
+    #: The digest of the model from which this model was trained.
     parent: str = ""
+    #: The work item that trained the model.
     work: str = ""
+    #: When the model became champion, or 0 if it never did.
     promoted_at_ms: int = 0
+    #: The statistics on which its promotion or rejection was based.
     evidence: Evidence | None = None
     #: The config's total number of self-play games when the model was created.
     games_seen: int = 0
-    #: Unset if no gating match has failed.
+    #: The gating matches that could not be played. Omitted if there are none.
     failed_tests: Annotated[FailedTests | UnsetType, SinceLevel(REPEATABLE_GATING)] = UNSET
     #: Whether the model and the files needed to reproduce it are exempt from the retention settings.
     kept: Annotated[bool | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
@@ -69,11 +78,13 @@ class Window(Struct, frozen=True, gc=False):
 
     files: int
     games: int
-    #: The creation times of the oldest and the newest file.
+    #: The creation time of the oldest file.
     oldest_ms: int
+    #: The creation time of the newest file.
     newest_ms: int
-    #: Sorted by number of games, descending. All sources after the first few are combined as `others`.
+    #: The models that played the games, most games first. All sources after the first few are combined as `others`.
     models: tuple[Source, ...]
+    #: The code versions that produced the games, in the same form.
     versions: tuple[Source, ...]
 
 
@@ -96,14 +107,17 @@ class Derivation(Struct, frozen=True, gc=False):
     template: str
     #: The parameters passed to the training program, with long values truncated.
     params: dict[str, str]
-    #: The code version, in the form of `Artifact.version`, and its Git revision.
+    #: The code version: the digest of an uploaded version, or the commit of a node's own files.
     version: str
+    #: The Git revision of the code version.
     commit: str
+    #: The node that trained the model.
     node: str
     #: The name of the GPU used for training, or `cpu`.
     device: str
     #: The cost of all attempts, including the stages before and after training.
     cost: Cost
+    #: The games that the model was trained on.
     window: Window | None = None
     #: The digest of the training state from which the training job started.
     state: Annotated[str | UnsetType, SinceLevel(TRAINING_STATES)] = UNSET

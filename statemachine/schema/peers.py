@@ -32,6 +32,8 @@ ANY_WORK_TYPE = ""
 
 
 class PeerStatus(TextEnum):
+    """Whether a node is sending heartbeats."""
+
     #: The node sent a heartbeat within `suspect_after_ms`.
     ALIVE = "alive"
     #: No heartbeat for `suspect_after_ms`. The node gets no new jobs but keeps its running jobs.
@@ -52,37 +54,54 @@ class StartFailures(Struct, frozen=True, gc=False):
 
 
 class Peer(Struct, frozen=True, gc=False):
+    """A node of the cluster."""
+
     peer: str
+    #: A number that increases each time the node's process starts.
     incarnation: int
+    #: Identifies the machine's current boot, so that a reboot can be detected.
     boot_id: str
+    #: `voter` or `follower`.
     role: str
+    #: The node's HTTP address.
     address: str
+    #: The machine's hardware and software.
     facts: PeerFacts
     status: PeerStatus
     joined_at_ms: int
+    #: The time of the node's last heartbeat.
     heard_at_ms: int
     #: When another node last reached this node. This keeps a suspect node from being declared dead, but renews no
     #: lease.
     vouched_at_ms: int = 0
+    #: Whether the node is drained, and so gets no new jobs.
     draining: bool = False
     drain_reason: str = ""
+    #: When the jobs that still run on the drained node are stopped, or 0 if there is no deadline.
     drain_deadline_ms: int = 0
-    #: The number of failed jobs on this node, and when that count was last halved.
+    #: The number of failed jobs on this node. It is halved periodically.
     failures: int = 0
+    #: When `failures` was last halved.
     failures_at_ms: int = 0
+    #: When the node joined, on its own wall clock.
     wall_joined_at_ms: int = 0
+    #: The GPUs that are drained.
     gpu_drains: tuple[GpuDrain, ...] = ()
-    #: The number of times that the node recovered after missing heartbeats (decays like `failures`), and the last time.
+    #: The number of times that the node recovered after missing heartbeats. It decays like `failures`.
     flaps: int = 0
+    #: When the node last recovered.
     flaps_at_ms: int = 0
-    #: The end of the node's quarantine, during which it gets no new jobs, and the reason for it.
+    #: The end of the node's quarantine, during which it gets no new jobs.
     held_until_ms: int = 0
+    #: The reason for the quarantine.
     held_reason: str = ""
     #: The reason that the node gave for leaving. Empty while the node is expected to be running.
     left: str = ""
     load: Annotated[MachineLoad | UnsetType, SinceLevel(LOAD_REPORTS)] = UNSET
+    #: By template name or code version digest: why the program cannot run on the node, or an empty string for a version
+    #: that is ready.
     programs: Annotated[dict[str, str] | UnsetType, SinceLevel(PROGRAM_STATUS)] = UNSET
-    #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
+    #: GPUs that running programs have left idle for `timing.gpu_idle_ms`.
     idle_gpus: Annotated[tuple[str, ...] | UnsetType, SinceLevel(IDLE_GPU_REPORTS)] = UNSET
     #: When the node's latest drain started.
     drained_at_ms: Annotated[int | UnsetType, SinceLevel(DRAIN_START_TIMES)] = UNSET
@@ -94,7 +113,7 @@ class Peer(Struct, frozen=True, gc=False):
     remove_at_ms: Annotated[int | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
     #: A dead node is not removed before this time, because it had the last copy of a model or a training state.
     retained_until_ms: Annotated[int | UnsetType, SinceLevel(DEAD_NODE_RETENTION)] = UNSET
-    #: See `jobs.start_failures`.
+    #: The consecutive failures to start jobs on this node, for each work type.
     start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(START_FAILURE_RECORDS)] = UNSET
 
     @property

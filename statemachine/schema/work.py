@@ -13,6 +13,8 @@ from statemachine.versioned_structs import SinceLevel
 
 
 class WorkStatus(TextEnum):
+    """The stage of a work item's life cycle."""
+
     #: The item is queued, but may still be waiting for a retry delay or for dependencies.
     PENDING = "pending"
     #: The item is assigned to a job that has not started.
@@ -66,11 +68,14 @@ class Reproduces(Struct, frozen=True, gc=False):
 class Work(Struct, frozen=True, gc=False):
     """A work item: the request (`spec`) and its current status."""
 
+    #: The request that created the item.
     spec: AddWork
     status: WorkStatus
     seq: int
     created_at_ms: int
+    #: The earliest time at which the item may run. A retry delay moves it forward.
     ready_at_ms: int
+    #: When the item expires if it is still pending, or 0 if it never expires.
     expires_at_ms: int = 0
     #: Number of jobs that actually started.
     attempts: int = 0
@@ -86,7 +91,9 @@ class Work(Struct, frozen=True, gc=False):
     error_class: str = ""
     #: The nodes on which the item's jobs failed, in order.
     failed_on: tuple[str, ...] = ()
+    #: The counts that the item's job reported, such as the number of games.
     counts: dict[str, int] = {}
+    #: Other results that the item's job reported, such as the loss.
     metrics: dict[str, str] = {}
     #: Outputs of other items that become inputs when those items complete. Unset if there are none.
     takes: Annotated[tuple[Take, ...] | UnsetType, SinceLevel(CHAINED_WORK)] = UNSET
@@ -94,7 +101,7 @@ class Work(Struct, frozen=True, gc=False):
     kept: Annotated[tuple[str, ...] | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
     #: Set if the item reproduces a model.
     reproduces: Annotated[Reproduces | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
-    #: The digests of the games files that the item reads in addition to `spec.inputs`, oldest first. See `work.window`.
+    #: The digests of the games files that the item reads in addition to `spec.inputs`, oldest first.
     window: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LARGE_TRAINING_WINDOWS)] = UNSET
 
     @property

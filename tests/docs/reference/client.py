@@ -7,11 +7,14 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from ringrift_cluster import client
 from ringrift_cluster.client.operations import Operations
+from tests.docs.reference.api_types import api_types, summarize_type
 from tests.docs.reference.markdown import code, docstring, paragraph, table
+from tests.docs.reference.schemas import field_description, type_name
 
 
 def _signature(name: str, function: Callable[..., Any]) -> str:
@@ -28,6 +31,30 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
     return f"```python\n{name}{text}{'' if result == 'None' else f' -> {result}'}\n```"
 
 
+def _link(name: str, kind: type) -> str:
+    return f"[{code(name)}](rest-api.md#{kind.__name__.lower()})"
+
+
+def _link_signature_types(signature: str) -> Iterator[str]:
+    """Yield a paragraph that links to the REST API types in a signature, if it has any."""
+    names = dict.fromkeys(re.findall(r"\b[A-Z]\w+", signature))
+    links = [_link(name, api_types()[name]) for name in names if name in api_types()]
+    if links:
+        yield paragraph(f"For the fields, see {' and '.join(links)}.")
+
+
+def _query_type_blocks(name: str, kind: type[Struct], methods: dict[str, str]) -> Iterator[str]:
+    """Yield the section of a query type. `methods` has the signature of each client method, by name."""
+    users = [code(method) for method, signature in methods.items() if re.search(rf": {name}\b", signature)]
+    _, components = msgspec.json.schema_components([kind])
+    yield f"### {name}"
+    yield paragraph(f"The query parameters of {', '.join(users)}.")
+    rows = []
+    for field, schema in components[kind.__name__]["properties"].items():
+        rows.append((code(field), type_name(schema), field_description(schema)))
+    yield table(("Field", "Type", "Description"), rows)
+
+
 def page() -> Iterator[str]:
     yield "# Python client reference"
     yield paragraph(
@@ -37,20 +64,34 @@ def page() -> Iterator[str]:
     yield "## Client"
     yield docstring(client.Client.__doc__, "Client")
     yield _signature("Client", client.Client.__init__)
+    methods: dict[str, str] = {}
     for resource in Operations.__mro__:
         flows = {name: method._flow for name, method in vars(resource).items() if hasattr(method, "_flow")}
         if flows:
             yield f"## Methods: {resource.__module__.rpartition('.')[2].replace('_', ' ')}"
         for name, flow in flows.items():
             yield f"### {name}"
-            yield _signature(name, flow)
+            methods[name] = _signature(name, flow)
+            yield methods[name]
             yield docstring(flow.__doc__, f"the client method {name}")
+            yield from _link_signature_types(methods[name])
     exports = {name: getattr(client, name) for name in sorted(client.__all__)}
     classes = {name: value for name, value in exports.items() if isinstance(value, type)}
     yield "## Exceptions"
     errors = ((code(name), kind.__doc__ or "") for name, kind in classes.items() if issubclass(kind, Exception))
     yield table(("Exception", "Description"), errors)
+    structs = {name: kind for name, kind in classes.items() if issubclass(kind, Struct)}
     yield "## Argument types"
-    yield "The [REST API reference](rest-api.md) describes the query parameters and bodies that these types represent."
-    structs = ((name, kind.__struct_fields__) for name, kind in classes.items() if issubclass(kind, Struct))
-    yield table(("Type", "Fields"), ((code(name), ", ".join(map(code, fields)) or "none") for name, fields in structs))
+    yield "Import these types from `ringrift_cluster.client`. The links lead to the descriptions of their fields."
+    body_types = {name: kind for name, kind in structs.items() if kind.__name__ in api_types()}
+    yield table(
+        ("Type", "Description"), ((_link(name, kind), summarize_type(kind)) for name, kind in body_types.items())
+    )
+    yield "## Query types"
+    yield paragraph(
+        "These types hold the query parameters of a read. A method with a `query` parameter also accepts the fields as "
+        "keyword arguments."
+    )
+    for name, kind in structs.items():
+        if name not in body_types:
+            yield from _query_type_blocks(name, kind, methods)

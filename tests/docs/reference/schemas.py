@@ -37,6 +37,12 @@ def literal(value: object) -> str:
     return code(json.dumps(value, default=str))
 
 
+def field_description(schema: Schema) -> str:
+    """Return the description that a field's annotation gives, or an empty string."""
+    variants = (schema, *schema.get("anyOf", ()))
+    return next((variant["description"] for variant in variants if "description" in variant), "")
+
+
 def type_name(schema: Schema, *, link: bool = False) -> str:
     """Describe a schema in a few words. With `link`, a named type links to the heading of that name."""
     if "$ref" in schema:
