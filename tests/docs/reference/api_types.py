@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
-from typing import Any, get_args
+from typing import Any, get_args, get_type_hints
 
-import msgspec
+import msgspec.inspect
 from msgspec import Struct
 
 from ringrift_cluster.protocol.problems import ProblemDocument
@@ -30,6 +31,7 @@ COMMON_FIELDS = {
     "draws": "Number of drawn games.",
     "elo_high": "The upper bound of the confidence interval of `elo`.",
     "elo_low": "The lower bound of the confidence interval of `elo`.",
+    "error": "The error message.",
     "error_class": "The category of the error, such as `user`, `oom` or `timeout`.",
     "exit_code": "The exit code of the job's process.",
     "fence": "The fencing token that the job received when it was assigned. Reports with another token are rejected.",
@@ -64,19 +66,21 @@ COMMON_FIELDS = {
 
 
 def _collect_types(hint: Any, found: dict[str, type]) -> None:
-    """Add the Structs and enums that a type hint uses, directly or in their fields, to `found`."""
+    """Add the named types that a type hint uses, directly or in their fields, to `found`."""
     for argument in get_args(hint):
         _collect_types(argument, found)
-    if not isinstance(hint, type) or not issubclass(hint, (Struct, Enum)) or hint.__name__ in found:
+    if not isinstance(hint, type) or hint.__name__ in found:
         return
-    found[hint.__name__] = hint
-    if issubclass(hint, Struct):
-        for field in msgspec.structs.fields(hint):
-            _collect_types(field.type, found)
+    if issubclass(hint, Enum):
+        found[hint.__name__] = hint
+    elif issubclass(hint, Struct) or is_dataclass(hint):
+        found[hint.__name__] = hint
+        for field_hint in get_type_hints(hint).values():
+            _collect_types(field_hint, found)
 
 
 def find_types(*hints: Any) -> dict[str, type]:
-    """Return the Structs and enums that the type hints use, by name."""
+    """Return the named types that the type hints use, by name."""
     found: dict[str, type] = {}
     for hint in hints:
         _collect_types(hint, found)
@@ -108,11 +112,12 @@ def _describe_default(name: str, schema: Schema) -> str:
     return "" if default in (None, "", [], {}) else literal(default)
 
 
-def _field_rows(kind: type[Struct], schema: Schema) -> Iterator[Row]:
+def _field_rows(kind: type, schema: Schema) -> Iterator[Row]:
     comments = field_comments(kind)
     is_request = kind.__name__ in request_types()
+    info: Any = msgspec.inspect.type_info(kind)
     # This omits the tag of a command, which the path of the request already implies.
-    for field in msgspec.structs.fields(kind):
+    for field in info.fields:
         name = field.encode_name
         field_schema = schema["properties"][name]
         description = comments.get(field.name) or field_schema.get("description") or COMMON_FIELDS.get(name, "")

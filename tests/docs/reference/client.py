@@ -48,7 +48,8 @@ def _query_type_blocks(name: str, kind: type[Struct], methods: dict[str, str]) -
     users = [code(method) for method, signature in methods.items() if re.search(rf": {name}\b", signature)]
     _, components = msgspec.json.schema_components([kind])
     yield f"### {name}"
-    yield paragraph(f"The query parameters of {', '.join(users)}.")
+    if users:
+        yield paragraph(f"The query parameters of the {'methods' if len(users) > 1 else 'method'} {', '.join(users)}.")
     rows = []
     for field, schema in components[kind.__name__]["properties"].items():
         rows.append((code(field), type_name(schema), field_description(schema)))

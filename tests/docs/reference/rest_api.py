@@ -101,7 +101,7 @@ def page() -> Iterator[str]:
     yield paragraph(
         "Fields that end in `_ms` are in milliseconds. Unless stated otherwise, a field that ends in `at_ms` is a time "
         "on the cluster clock, whose current value is `clock_ms` in `GET /status`. In a request, a field that is not "
-        "marked as required can be omitted."
+        "marked as required can be omitted. In a response, an unset field is absent."
     )
     for name, kind in sorted(api_types().items()):
         yield from type_blocks(kind, document["components"]["schemas"][name])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
@@ -12,7 +13,9 @@ from ringrift_cluster.monitoring.alert_kinds import ALERT_KINDS
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from statemachine.settings.cluster import Timing
 from tests.docs.reference import DIRECTORY, PAGES, render
+from tests.docs.reference.api_types import api_types
 from tests.docs.reference.markdown import MissingDescriptionError, docstring, table
+from tests.docs.reference.sample_node import responses
 from tests.docs.reference.source import field_comments
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -39,6 +42,12 @@ def test_a_missing_description_is_an_error() -> None:
         table(("Field", "Description"), [("size", field_comments(Undescribed).get("size", ""))])
     with pytest.raises(MissingDescriptionError):
         docstring(Undescribed.__doc__, "Undescribed")
+
+
+def test_the_rest_reference_describes_every_type_of_the_openapi_document() -> None:
+    schemas = json.loads(responses()["/openapi.json"])["components"]["schemas"]
+    # `Consistency` is the type of a query parameter, whose description lists the values.
+    assert api_types().keys() == schemas.keys() - {"Consistency"}
 
 
 def test_every_alert_kind_is_described(source: str) -> None:
