@@ -232,11 +232,11 @@ class Services:
         if self.token or self.guarded:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)
 
-    def leader_address(self) -> str | None:
+    def get_leader_http_address(self) -> str | None:
         """Return the HTTP address of the current leader, or None if it is unknown."""
         leader = self.replica.status().leader_id
-        return self.voter_address(leader) if leader else None
+        return self.get_voter_http_address(leader) if leader else None
 
-    def voter_address(self, node: str) -> str | None:
+    def get_voter_http_address(self, node: str) -> str | None:
         """Return a voter's HTTP address from the cluster state, falling back to this node's configuration."""
         return voter_urls_from_state(self.replica.live_state()).get(node) or self.voters.get(node)

@@ -14,9 +14,9 @@ from ringrift_cluster.protocol.problems import (
     MEDIA_TYPE,
     LeaderHint,
     Problem,
-    as_problem,
     build_problem_document,
     build_problem_headers,
+    convert_error_to_problem,
 )
 from statemachine.errors import Code, Refused, Rejected
 from statemachine.replica import ReplicaError
@@ -31,7 +31,7 @@ Header = tuple[bytes, bytes]
 def exception_to_problem(error: Exception, call: RequestContext) -> Problem:
     """Convert an exception from a route to a Problem. The code `unexpected` indicates a bug in this node."""
     if isinstance(error, Problem | Refused | ReplicaError):
-        return as_problem(error)
+        return convert_error_to_problem(error)
     if (
         isinstance(error, OSError)
         and (disk_error := find_underlying_disk_error(error, call.services.files.blobs.root)) is not None
@@ -62,7 +62,7 @@ def build_cluster_response_headers(call: RequestContext, given: Iterable[Header]
 def build_problem_response(problem: Problem, services: Services, instance: str) -> Response:
     """Return the HTTP response for a Problem. `instance` is the path of the request."""
     leader = services.replica.status().leader_id
-    hint = LeaderHint(leader, services.leader_address()) if leader else None
+    hint = LeaderHint(leader, services.get_leader_http_address()) if leader else None
     body = msgspec.json.encode(build_problem_document(problem, instance, hint))
     return Response(
         body, ERROR_KINDS[problem.code].status, headers=build_problem_headers(problem), media_type=MEDIA_TYPE

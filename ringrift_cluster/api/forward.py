@@ -30,7 +30,7 @@ from ringrift_cluster.api.writes import record_audit_event
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import NOT_SENT
-from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, StreamInterrupted, read_problem
+from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, StreamInterrupted, decode_problem_document
 from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     MAX_BODY_BYTES,
@@ -270,7 +270,7 @@ async def _send_via_voter(
         ) from None
     try:
         if response.status_code != httpx.codes.OK:
-            problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
+            problem = decode_problem_document(await anext(response.aiter_raw(64 * 1024), b""))
             await response.aclose()
             if problem.code in NOT_FORWARDED:
                 raise RetryableForwardError(problem.code, problem.detail)
@@ -329,7 +329,7 @@ async def _raise_error_response_unless_probe(
             raise Problem("unreachable", f"cannot decode the response from {node!r}") from None
         document.pop("leader", None)
         return _build_response_from_bytes(answer.head, msgspec.json.encode(document))
-    problem = read_problem(body)
+    problem = decode_problem_document(body)
     detail = problem.detail[:DETAIL_CHARS] or f"node {node!r} responded with status {status}"
     raise Problem(problem.code, detail) if problem.code in ERROR_KINDS else _build_no_response_error(request, detail)
 

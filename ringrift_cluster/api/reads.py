@@ -84,7 +84,7 @@ def split_commas(text: str) -> tuple[str, ...]:
     return tuple(part for part in (p.strip() for p in text.split(",")) if part)
 
 
-def unknown_config_error(key: str, known: Iterable[str]) -> Problem:
+def build_unknown_config_error(key: str, known: Iterable[str]) -> Problem:
     """Return the error for an unknown game config, which lists the existing configs."""
     hint = known_names_hint(key, known) or "; run `ringrift-node settings seed fleet` to create game configs"
     return Problem(Code.NOT_FOUND, f"unknown game config {key!r}{hint}")
@@ -94,7 +94,7 @@ def resolve_config_filter(state: State, config: str) -> list[str]:
     """Return `[config]`, or all game configs if `config` is empty. Raises Problem if the config is unknown."""
     known_configs = sorted({*state.configs(), *state.totals, *state.index.standings})
     if config and config not in {*known_configs, *(group for _, group, _ in state.index.groups())}:
-        raise unknown_config_error(config, known_configs)
+        raise build_unknown_config_error(config, known_configs)
     return [config] if config else known_configs
 
 

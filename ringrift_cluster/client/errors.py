@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.protocol.problems import ProblemDocument, read_problem
+from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
 
 
 class ClientError(Exception):
@@ -68,7 +68,7 @@ _BY_STATUS: dict[int, type[ClientError]] = {
 
 def parse_error_response(status: int, body: bytes) -> ProblemDocument:
     """Parse a response body as a problem document. Return a generic problem if the body is not one."""
-    problem = read_problem(body)
+    problem = decode_problem_document(body)
     if problem.code:
         return problem
     return ProblemDocument("unexpected", f"the node returned HTTP {status} without an error description", status)

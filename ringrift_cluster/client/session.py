@@ -21,7 +21,7 @@ from executors.backoff import Backoff
 from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
-from ringrift_cluster.protocol.problems import ProblemDocument, read_problem
+from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
 from ringrift_cluster.protocol.voters import Leader
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
@@ -383,7 +383,7 @@ def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:
 
 
 def _parse_leader_address_from_error(body: bytes) -> str | None:
-    leader = read_problem(body).leader
+    leader = decode_problem_document(body).leader
     return leader.address if leader else None
 
 

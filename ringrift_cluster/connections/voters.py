@@ -21,7 +21,7 @@ import msgspec
 
 from executors.backoff import Backoff
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
-from ringrift_cluster.protocol.problems import ERROR_KINDS, ProblemDocument, read_problem
+from ringrift_cluster.protocol.problems import ERROR_KINDS, ProblemDocument, decode_problem_document
 from ringrift_cluster.protocol.voters import Transferred
 from statemachine import replica as rp
 from statemachine.errors import UNDECODABLE, Code, Refused
@@ -250,7 +250,7 @@ class VoterConnection:
             ) from error
         self._unreachable_at_s.pop(voter, None)
         if response.status_code != httpx.codes.OK:
-            problem = read_problem(response_body)
+            problem = decode_problem_document(response_body)
             if path == HEARTBEAT and problem.code in tuple(Code):
                 raise Refused(Code(problem.code), problem.detail)
             raise _convert_to_replica_error(voter, response.status_code, problem)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 
 import httpx
 
-from ringrift_cluster.protocol.problems import read_problem
+from ringrift_cluster.protocol.problems import decode_problem_document
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.protocol import ReplicationSource
 
@@ -77,7 +77,7 @@ class StateDivergenceDetector:
             response = await self._http.get(url + protocol.ENTRIES, params=query, timeout=TIMEOUT_S)
         except httpx.HTTPError:
             return False
-        return response.status_code == 409 and read_problem(response.content).code == protocol.OTHER_HISTORY
+        return response.status_code == 409 and decode_problem_document(response.content).code == protocol.OTHER_HISTORY
 
 
 def does_majority_disagree(refused: int, voters: int) -> bool:

@@ -18,7 +18,7 @@ def to_plain_data(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
-def build_response(kind: type[T], *sources: object, **others: Any) -> T:
+def build_struct_from_attributes(kind: type[T], *sources: object, **others: Any) -> T:
     """Build a Struct from `others`, copying each remaining field from the first source that has that attribute."""
     fields = (name for name in kind.__struct_fields__ if name not in others)
     return kind(

@@ -114,7 +114,7 @@ class ProblemDocument(Struct, frozen=True, omit_defaults=True):
 _decode = msgspec.json.Decoder(ProblemDocument).decode
 
 
-def read_problem(body: bytes) -> ProblemDocument:
+def decode_problem_document(body: bytes) -> ProblemDocument:
     """Decode a problem document. If the body is not one, return a document with an empty code."""
     try:
         return _decode(body)
@@ -143,7 +143,7 @@ class StreamInterrupted(Exception):  # noqa: N818 - the client sees only a close
     """A streaming response was interrupted, and must not appear complete to the client."""
 
 
-def as_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
+def convert_error_to_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
     """Convert a state machine rejection or a replica error to a Problem."""
     if isinstance(error, Problem):
         return error

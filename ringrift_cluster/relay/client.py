@@ -16,7 +16,13 @@ from executors.backoff import Backoff
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import describe_error
-from ringrift_cluster.protocol.problems import ERROR_KINDS, MEDIA_TYPE, Problem, build_problem_document, read_problem
+from ringrift_cluster.protocol.problems import (
+    ERROR_KINDS,
+    MEDIA_TYPE,
+    Problem,
+    build_problem_document,
+    decode_problem_document,
+)
 from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     IDLE_TIMEOUT_S,
@@ -148,7 +154,7 @@ class TunnelClient:
         response = await self._http.send(request, stream=True)
         try:
             if response.status_code != httpx.codes.OK:
-                problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
+                problem = decode_problem_document(await anext(response.aiter_raw(64 * 1024), b""))
                 raise ChannelClosed(problem.detail or f"the channel request returned HTTP {response.status_code}")
             decoder = ChannelDecoder()
             async for data in response.aiter_raw():

@@ -19,9 +19,9 @@ from ringrift_cluster.protocol.problems import (
     ERROR_KINDS,
     MEDIA_TYPE,
     Problem,
-    as_problem,
     build_problem_document,
     build_problem_headers,
+    convert_error_to_problem,
 )
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
@@ -71,7 +71,7 @@ class ReplicationApp:
         try:
             response = await self._route_request(scope)
         except (Problem, rp.ReplicaError) as error:
-            response = _build_error_response(as_problem(error))
+            response = _build_error_response(convert_error_to_problem(error))
         await response(scope, receive, send)
 
     async def _route_request(self, scope: Any) -> Response:

@@ -26,7 +26,7 @@ from ringrift_cluster.connections.voters import (
     read_response_body,
 )
 from ringrift_cluster.protocol.http_errors import describe_error
-from ringrift_cluster.protocol.problems import Problem, ProblemDocument, read_problem
+from ringrift_cluster.protocol.problems import Problem, ProblemDocument, decode_problem_document
 from ringrift_cluster.replication import protocol
 from statemachine.errors import UNDECODABLE
 
@@ -171,4 +171,4 @@ def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> V
 
 async def _read_error_response(response: httpx.Response) -> ProblemDocument:
     async with enforce_response_deadline(MESSAGE_TIMEOUT_S):
-        return read_problem(await read_response_body(response))
+        return decode_problem_document(await read_response_body(response))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from executors.jobs.templates import derive_seed_from_id, used_parameter_names
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission import versions
-from ringrift_cluster.api.reads import unknown_config_error
+from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.controllers.experiments.population_rules import draw_initial_setting_values, parse_setting_range
@@ -77,7 +77,7 @@ def _require_parent_config(state: State, parent: str) -> GameConfig:
             f"{parent} is itself a branch; branch from {branch.spec.parent} and include the changes of {parent}",
         )
     if config is None:
-        raise unknown_config_error(parent, [key for key in state.configs() if key not in state.branches])
+        raise build_unknown_config_error(parent, [key for key in state.configs() if key not in state.branches])
     if config.evaluation_only:
         raise Problem(Code.INVALID, f"{parent} has no training pipeline to branch; compare players with `abtest start`")
     return config

@@ -23,7 +23,7 @@ from executors.engines.version_players import BUILD, GIT, extract_version_digest
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
-from ringrift_cluster.api.reads import unknown_config_error
+from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
@@ -245,7 +245,7 @@ class PlayerNameResolver:
     def require_config(self) -> GameConfig:
         """Return the game config's settings. Raises Problem, listing the known configs, if it does not exist."""
         if self._config is None:
-            raise unknown_config_error(self._key, self._state.configs())
+            raise build_unknown_config_error(self._key, self._state.configs())
         return self._config
 
     def find_model(self, name: str) -> str:

@@ -24,7 +24,7 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     group_branches_by_experiment,
     snapshot_config_and_branches,
 )
-from ringrift_cluster.protocol.base import View, build_response
+from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.branches import (
     BranchChange,
     BranchesEnded,
@@ -104,7 +104,7 @@ def _build_branch_view(family: ConfigWithBranches, group: ExperimentRuns, pool: 
         name=group.name,
         running=running,
         runs=[_build_run_view(family, run) for run in group.runs],
-        readings=[build_response(BranchReading, reading, reading.comparison) for reading in comparisons],
+        readings=[build_struct_from_attributes(BranchReading, reading, reading.comparison) for reading in comparisons],
         next=next_step,
         population=population_history.build_round_history(population) if population is not None else None,
     )
@@ -113,7 +113,7 @@ def _build_branch_view(family: ConfigWithBranches, group: ExperimentRuns, pool: 
 def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
-    return build_response(
+    return build_struct_from_attributes(
         BranchRun,
         branch,
         spec,

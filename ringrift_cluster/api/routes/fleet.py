@@ -15,7 +15,7 @@ from ringrift_cluster.api.writes import commit_commands
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.join_line import build_installer
 from ringrift_cluster.fleet.wheel import WheelUnavailable
-from ringrift_cluster.protocol.base import Outcomes, View, build_response
+from ringrift_cluster.protocol.base import Outcomes, View, build_struct_from_attributes
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges, Offered, Recommendations
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import ChangeSetting
@@ -88,7 +88,7 @@ async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
             raise NoLeader(f"only the leader makes autoscaling decisions; send the request to {status.leader_id}")
         raise NoLeader("no autoscaling decision yet; the leader makes the first one a few seconds after its election")
     spent = decision.spent
-    return build_response(
+    return build_struct_from_attributes(
         Recommendations,
         decision,
         rent=[Offered(offer.type, offer.cents) for offer in decision.rent],

@@ -11,7 +11,7 @@ from ringrift_cluster.api.reads import paginate, read_state, validate_status_fil
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.protocol.base import Outcome, View, build_response
+from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes
 from ringrift_cluster.protocol.peers import (
     DrainedGpu,
     GpuList,
@@ -108,7 +108,7 @@ async def get_gpu_memory_usage(call: CurrentCall, peer_id: str) -> GpuUses | Res
             await forward_request(call, peer_id, ForwardedRequest("GET", f"/peers/{peer_id}/gpus"))
         )
     uses = [
-        build_response(
+        build_struct_from_attributes(
             GpuUse, telemetry, telemetry.gpu, telemetry.reading, gpu=telemetry.gpu.uuid, jobs=dict(telemetry.jobs)
         )
         for telemetry in call.services.gpus()

@@ -74,7 +74,7 @@ async def _fetch_replication_progress(call: RequestContext, leader: str) -> dict
     if leader == call.services.replica.status().node_id:
         voter_list: VoterList | None = await build_local_voter_list(call)
     else:
-        url = call.services.voter_address(leader) or ""
+        url = call.services.get_voter_http_address(leader) or ""
         voter_list = await fetch_json_from_voter(
             call, url, "/raft/voters?local=true", VoterList, VOTER_STATUS_TIMEOUT_S
         )

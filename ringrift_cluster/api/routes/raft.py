@@ -13,7 +13,7 @@ from executors.text import decoder_errors
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.base import build_response
+from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import Leader, RaftStatus
 from ringrift_cluster.raft.options import RaftLimits
@@ -142,7 +142,7 @@ async def get_leader(call: CurrentCall) -> Leader:
     """
     status = call.services.replica.status()
     return Leader(
-        status.leader_id, call.services.leader_address(), status.term, status.node_id, status.role == "leader"
+        status.leader_id, call.services.get_leader_http_address(), status.term, status.node_id, status.role == "leader"
     )
 
 
@@ -174,14 +174,14 @@ def classify_connectivity(status: ReplicaStatus) -> str:
 async def get_raft_status(call: CurrentCall) -> RaftStatus:
     """Get a summary of the Raft consensus status."""
     replica_status = call.services.replica.status()
-    return build_response(
+    return build_struct_from_attributes(
         RaftStatus,
         replica_status,
         raft_enabled=True,
         raft_initialized=replica_status.ready,
         consensus_mode="raft",
         is_leader=replica_status.role == "leader",
-        leader_address=call.services.leader_address(),
+        leader_address=call.services.get_leader_http_address(),
         cluster_health=classify_connectivity(replica_status),
         timestamp=call.services.wall_ms() / 1000,
     )

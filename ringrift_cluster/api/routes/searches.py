@@ -16,7 +16,7 @@ from ringrift_cluster.api.admission.work import apply_config_defaults, build_add
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
-from ringrift_cluster.api.reads import paginate, read_state, unknown_config_error
+from ringrift_cluster.api.reads import build_unknown_config_error, paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
@@ -27,7 +27,7 @@ from ringrift_cluster.controllers.experiments.searches import (
     build_candidate_evaluation_params,
     build_weights_export_item_name,
 )
-from ringrift_cluster.protocol.base import Outcome, build_response, param_to_string
+from ringrift_cluster.protocol.base import Outcome, build_struct_from_attributes, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
@@ -132,7 +132,7 @@ def _prepare_heuristic_tuning(
         return space or existing_spec.space, existing_spec.evaluation
     config, level = state.config(body.key), state.cluster.feature_level
     if config is None:
-        raise unknown_config_error(body.key, state.configs())
+        raise build_unknown_config_error(body.key, state.configs())
     if level < HEURISTIC_PLAYERS:
         message = f"tuning the weights of a heuristic {format_feature_level_requirement(HEURISTIC_PLAYERS, level)}"
         raise Problem(Code.INVALID, message)
@@ -192,7 +192,7 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
             candidates.append(
                 Candidate(number, map_parameter_names_to_values(row, parameters), fitness, status, work_id)
             )
-    return build_response(
+    return build_struct_from_attributes(
         SearchState,
         row,
         search,

@@ -12,7 +12,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.monitoring.alarms import AlertSummary
-from ringrift_cluster.protocol.base import View, build_response
+from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem
 from ringrift_cluster.protocol.status import (
     BranchOf,
@@ -184,14 +184,14 @@ def build_cluster_status_response(
         # The cluster state has no orphan counts, so a node can report only its own orphans.
         alarms = (*alarms, orphans.build_orphan_alarm(storage.orphans))
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
-    return build_response(
+    return build_struct_from_attributes(
         Status,
         overview.cluster,
         overview,
         status,
         services.process,
         is_leader=status.role == "leader",
-        leader_address=services.leader_address(),
+        leader_address=services.get_leader_http_address(),
         alive_peers=overview.peers_by_status.get(PeerStatus.ALIVE, 0),
         total_peers=overview.peers_total,
         known_peers=overview.peers_total,

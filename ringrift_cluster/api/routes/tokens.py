@@ -7,7 +7,7 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
-from ringrift_cluster.protocol.base import Outcome, Page, build_response
+from ringrift_cluster.protocol.base import Outcome, Page, build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.tokens import Joined, Joining, Made, NewToken, OwnToken, Revocation, TokenList, TokenView
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
@@ -33,7 +33,7 @@ def list_tokens(state: CurrentState, query: Query[Page]) -> TokenList:
     """
     tokens = [token for _, token in sorted(state.tokens.items())]
     return TokenList(
-        [build_response(TokenView, token, node_id=token.peer) for token in tokens[: query.limit]],
+        [build_struct_from_attributes(TokenView, token, node_id=token.peer) for token in tokens[: query.limit]],
         len(tokens),
         state.now_ms,
     )

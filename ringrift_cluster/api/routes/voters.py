@@ -18,8 +18,8 @@ from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
 from ringrift_cluster.config.members import build_voter_count_warning, voter_urls_from_state
-from ringrift_cluster.protocol.base import build_response
-from ringrift_cluster.protocol.problems import Problem, read_problem
+from ringrift_cluster.protocol.base import build_struct_from_attributes
+from ringrift_cluster.protocol.problems import Problem, decode_problem_document
 from ringrift_cluster.protocol.voters import (
     Learner,
     LearnFor,
@@ -65,7 +65,7 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
     status = replica.status()
     if status.role == "leader" or query.local:
         return await build_local_voter_list(call)
-    leader = services.leader_address()
+    leader = services.get_leader_http_address()
     if leader is not None and (
         leader_view := await fetch_json_from_voter(
             call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
@@ -75,7 +75,7 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
     voter_statuses = await query_voter_statuses(call)
     # This node may be partitioned from a leader that other voters can still reach.
     leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
-    address = services.voter_address(leader_id)
+    address = services.get_voter_http_address(leader_id)
     if address is not None and (
         leader_view := await fetch_json_from_voter(
             call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
@@ -191,7 +191,7 @@ async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]
     urls = {
         voter: url
         for voter in own_status.voters
-        if voter != own_status.node_id and (url := services.voter_address(voter))
+        if voter != own_status.node_id and (url := services.get_voter_http_address(voter))
     }
     requests = (
         fetch_json_from_voter(call, url, "/raft/state", ReplicaStatus, VOTER_STATUS_TIMEOUT_S) for url in urls.values()
@@ -250,7 +250,7 @@ def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> Vo
         lag = max(status.commit - voter_state.applied, 0) if voter_state is not unknown else 0
         address = urls.get(node, info.url)
         voter_rows.append(
-            build_response(
+            build_struct_from_attributes(
                 VoterRow, voter_state, info, node_id=node, raft_address=info.raft, address=address, role=role, lag=lag
             )
         )
@@ -277,7 +277,7 @@ async def ask_node_to_start_raft_learner(call: RequestContext, node: str, addres
         # A newly started leader must first create its own token, and that token must replicate to the node.
         await asyncio.sleep(RETRY_INTERVAL_S)
     if response.status_code != 200:
-        problem = read_problem(response.content)
+        problem = decode_problem_document(response.content)
         raise Problem("change_refused", f"{node} cannot become a voter: {problem.detail}")
     try:
         learner = msgspec.json.decode(response.content, type=Learner)

@@ -11,7 +11,7 @@ import msgspec
 
 from ringrift_cluster.connections import voters
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
-from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, as_problem, build_problem_document
+from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, build_problem_document, convert_error_to_problem
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.server import ReplicationApp
@@ -85,7 +85,7 @@ class VoterHttp:
                 case _:
                     return await run_asgi(self._feed, scope, body, begin)
         except (rp.ReplicaError, Refused) as error:
-            return _refusal(as_problem(error))
+            return _refusal(convert_error_to_problem(error))
         except TimeoutError:
             return _refusal(Problem("outcome_unknown", "no answer in time"))
 

@@ -38,12 +38,12 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
         return [*players]
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
-    settings = _read_settings(call.client)
+    settings = _fetch_stored_cluster_settings(call.client)
     if f"config/{config}" not in settings and project.evaluation_only and config in project.configs:
         if call.as_json:
             raise fail(f"{config} is not registered; run `ringrift-node workload adopt .` first.", EXIT_USAGE)
         register_project(call, project.checkout)
-        settings = _read_settings(call.client)
+        settings = _fetch_stored_cluster_settings(call.client)
     if not (name := _find_project_supporting_git_players(settings, config)):
         return [*players]
     resolved, packed_commits = [], dict[str, PackedCodeVersion]()
@@ -63,7 +63,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
     return resolved
 
 
-def _read_settings(client: Client) -> setting_changes.Settings:
+def _fetch_stored_cluster_settings(client: Client) -> setting_changes.Settings:
     return {row.name: row for row in client.settings().settings if row.version}
 
 
@@ -93,7 +93,7 @@ def _register_missing_code_versions(client: Client, project: str, wanted: Sequen
     """Add the versions that the project lacks, without selecting them. Testing listed versions needs no admin scope."""
     for _ in wanted:
         # Read the list each time, because adding a version can drop the oldest, which may be another player.
-        versions = setting_changes.read_distributed_projects(_read_settings(client))[project].versions
+        versions = setting_changes.read_distributed_projects(_fetch_stored_cluster_settings(client))[project].versions
         listed = {(version.digest, version.build) for version in versions}
         missing = [packed for packed in wanted if (packed.version.digest, packed.version.build) not in listed]
         if not missing:
