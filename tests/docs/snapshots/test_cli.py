@@ -15,7 +15,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.examples import example_response
+from ringrift_cluster.api.examples import build_example_response
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.commands.status import format_cluster_status
@@ -216,7 +216,7 @@ def test_incomplete_new_cluster(snapshot: SnapshotAssertion) -> None:
 
 
 def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
-    status = replace(example_response(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
+    status = replace(build_example_response(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
     assert "\n".join(line for line in format_cluster_status(status) if isinstance(line, str)) == snapshot
 
 

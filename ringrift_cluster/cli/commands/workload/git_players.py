@@ -56,7 +56,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
                 continue
             if commit not in packed_commits:
                 print_text(f"{GIT}{reference} is commit {commit[:10]}", err=True)
-                packed_commits[commit] = _pack_commit(project, commit, Path(temp_dir, commit))
+                packed_commits[commit] = _pack_git_commit_into_archive(project, commit, Path(temp_dir, commit))
             digest = packed_commits[commit].version.digest
             resolved.append(f"{version_players.format_code_version_player_name(digest)}{comma}{options}")
         _register_missing_code_versions(call.client, name, [*packed_commits.values()])
@@ -78,7 +78,7 @@ def _find_project_supporting_git_players(settings: setting_changes.Settings, con
     return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 
-def _pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion:
+def _pack_git_commit_into_archive(project: Project, commit: str, place: Path) -> PackedCodeVersion:
     place.mkdir()
     try:
         packed = git_revisions.pack_commit(project, commit, place)

@@ -26,7 +26,7 @@ from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 from tests.support.state_machine import digest_of
 
-JOB: Any = examples.example_response(Job, ())
+JOB: Any = examples.build_example_response(Job, ())
 
 
 class Script:

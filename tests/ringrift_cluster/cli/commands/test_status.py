@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.examples import example_response
+from ringrift_cluster.api.examples import build_example_response
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.events import IMPORTANT, format_event_line
 from ringrift_cluster.cli.commands.history import parse_day_to_time_range
@@ -76,7 +76,7 @@ def test_an_event_says_how_long_ago_it_was() -> None:
 
 def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
     nothing = {"halted": None, "read_only": None, "stalled": None, "refused": {}, "complaints": (), "alarms": ()}
-    well = replace(example_response(Status, ()), paused=False, exposure="", **nothing)
+    well = replace(build_example_response(Status, ()), paused=False, exposure="", **nothing)
     first, *others = map(str, format_cluster_status(well))
     assert not [line for line in others if line.startswith("!")]
     managers = replace(
