@@ -55,7 +55,7 @@ from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
 from executors.machine.gpu.idle import GpuIdleTracker
-from executors.machine.gpu.nvml import GpuScanner, NvmlScanner, TimeLimitedScanner
+from executors.machine.gpu.nvml import GpuScanner, GpuScannerWithTimeout, NvmlScanner
 from executors.tracking import recorder
 from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.replica import ReplicaError
@@ -110,7 +110,7 @@ class Agent:
         self.resources = resources
         self.runtime = runtime = AgentRuntimeState(ProgramFailureTracker(events.program_failed.emit))
         self.options = resources.options
-        self.gpus: GpuScanner = TimeLimitedScanner(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
+        self.gpus: GpuScanner = GpuScannerWithTimeout(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
         self.logs = JobLogReader(resources.data_dir)
         self._idle_gpus = GpuIdleTracker()
         self._replica = resources.replica
@@ -136,7 +136,7 @@ class Agent:
 
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)
-        self.events.gpus_freed.subscribe(self.runners.record_gpus_freed)
+        self.events.gpus_freed.subscribe(self.runners.record_job_finished_on_gpus)
         self.events.program_failed.subscribe(self._add_program_status_to_heartbeat)
         if isinstance(self.storage, SshHostStorage):
             self.events.files_registered.subscribe(self.storage.queue_files_for_gateway)

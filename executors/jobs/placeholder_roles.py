@@ -17,7 +17,7 @@ from executors.jobs import templates
 from statemachine.settings.templates import Template
 
 
-class Role(IntEnum):
+class PlaceholderRole(IntEnum):
     """What the value of a placeholder can control, in increasing order of power."""
 
     #: A part of an argument, after other text.
@@ -68,10 +68,10 @@ _SHELL_WORD = rf"(?:\\.|{_QUOTATION.pattern}|\{{[^{{}}\n;&|]*\}}|[^\s;&|()`<>])+
 _SHELL_TOKEN = re.compile(rf"\\\n|#[^\n]*|[0-9]*[<>]+&?[ \t]*{_SHELL_WORD}|{_SHELL_WORD}|[;&|()`\n]", re.DOTALL)
 
 #: A part of the template, and the role of the placeholders in that part.
-_Use = tuple[str, Role]
+_Use = tuple[str, PlaceholderRole]
 
 
-def classify_template_placeholders(template: Template) -> MappingProxyType[str, Role]:
+def classify_template_placeholders(template: Template) -> MappingProxyType[str, PlaceholderRole]:
     """Return the most powerful role of each placeholder. A list of inputs has the key `PREFIX*`."""
     return _compute_placeholder_roles(template.argv, template.result, tuple(template.env.values()), template.cwd)
 
@@ -79,26 +79,26 @@ def classify_template_placeholders(template: Template) -> MappingProxyType[str, 
 @lru_cache(1024)
 def _compute_placeholder_roles(
     argv: tuple[str, ...], result: tuple[str, ...], variables: tuple[str, ...], cwd: str
-) -> MappingProxyType[str, Role]:
+) -> MappingProxyType[str, PlaceholderRole]:
     program = engine_modes.identify_selfplay_program(argv)
     arguments = (*argv, *result, *(program.weights if program is not None else ()))
     uses = [
-        *_pair_texts_with_role(arguments, Role.VALUE),
-        *_pair_texts_with_role(map(templates.extract_leading_placeholders, arguments), Role.ARGUMENT),
-        *_pair_texts_with_role(variables, Role.SETUP),
-        (cwd, Role.PROGRAM),
+        *_pair_texts_with_role(arguments, PlaceholderRole.VALUE),
+        *_pair_texts_with_role(map(templates.extract_leading_placeholders, arguments), PlaceholderRole.ARGUMENT),
+        *_pair_texts_with_role(variables, PlaceholderRole.SETUP),
+        (cwd, PlaceholderRole.PROGRAM),
         *_classify_command_words(argv),
         *_classify_command_words(result),
     ]
-    roles = dict.fromkeys(sorted(NODE_CODE), Role.PROGRAM)
+    roles = dict.fromkeys(sorted(NODE_CODE), PlaceholderRole.PROGRAM)
     for text, role in uses:
         for name in templates.find_placeholder_names_in_text(text):
             is_program = name in JOB_DIRECTORIES or _PROGRAM_NAME.fullmatch(name.removesuffix("*"))
-            roles[name] = Role.PROGRAM if is_program else max(role, roles.get(name, role))
+            roles[name] = PlaceholderRole.PROGRAM if is_program else max(role, roles.get(name, role))
     return MappingProxyType(roles)
 
 
-def _pair_texts_with_role(texts: Iterable[str], role: Role) -> Iterator[_Use]:
+def _pair_texts_with_role(texts: Iterable[str], role: PlaceholderRole) -> Iterator[_Use]:
     return ((text, role) for text in texts)
 
 
@@ -110,9 +110,9 @@ def _classify_command_words(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the words of a command that are more than arguments of the program that it finally runs."""
     if not words:
         return
-    yield words[0], Role.PROGRAM
+    yield words[0], PlaceholderRole.PROGRAM
     if _get_program_basename(words[0]) in _CODE_COMMANDS:
-        yield from _pair_texts_with_role(words, Role.PROGRAM)
+        yield from _pair_texts_with_role(words, PlaceholderRole.PROGRAM)
     elif _LAUNCHER.fullmatch(_get_program_basename(words[0])):
         yield from _classify_launcher_arguments(words[1:])
     # An unknown wrapper may precede a shell or an interpreter, so they are recognized in any position.
@@ -134,7 +134,7 @@ def _classify_launcher_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
         if not is_setting and (is_named or is_file or _INTERPRETER.fullmatch(_get_program_basename(word))):
             yield from _classify_command_words(arguments[position:])
             return
-        yield word, Role.PROGRAM if "/" in word and not is_setting else Role.SETUP
+        yield word, PlaceholderRole.PROGRAM if "/" in word and not is_setting else PlaceholderRole.SETUP
         may_be_value = word.startswith("-") and "=" not in word
 
 
@@ -143,14 +143,17 @@ def _classify_interpreter_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     previous = ""
     for position, word in enumerate(arguments):
         if re.fullmatch(r"-[A-Za-z]*[ce]", previous):
-            yield word, Role.PROGRAM if templates.extract_leading_placeholders(word) else Role.SETUP
+            yield (
+                word,
+                PlaceholderRole.PROGRAM if templates.extract_leading_placeholders(word) else PlaceholderRole.SETUP,
+            )
             return
         if not word.startswith("-") and not _OPTION_WITH_VALUE.fullmatch(previous):
-            yield word, Role.PROGRAM
+            yield word, PlaceholderRole.PROGRAM
             if _LAUNCHER.fullmatch(word):
                 yield from _classify_launcher_arguments(arguments[position + 1 :])
             return
-        yield word, Role.PROGRAM
+        yield word, PlaceholderRole.PROGRAM
         previous = word
 
 
@@ -159,20 +162,20 @@ def _classify_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     previous, has_script = "", False
     for position, word in enumerate(arguments):
         if word.startswith(("-", "+")) or _OPTION_WITH_VALUE.fullmatch(previous):
-            yield word, Role.PROGRAM
+            yield word, PlaceholderRole.PROGRAM
             has_script = has_script or bool(re.fullmatch(r"-[a-z]*c[a-z]*", word))
         elif has_script:
             yield from _classify_shell_script_words(word, arguments[position + 1 :])
             return
         else:
-            yield word, Role.PROGRAM
+            yield word, PlaceholderRole.PROGRAM
             return
         previous = word
 
 
 def _classify_shell_script_words(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in a shell script and in its `arguments`, which start with `$0`."""
-    yield script, Role.SHELL_TEXT
+    yield script, PlaceholderRole.SHELL_TEXT
     if prelude := _ADOPTED_PRELUDE.match(script):
         # The variables follow `$0` and the interpreter, and the remaining argument is the repeated one.
         variables = {str(number): word for number, word in enumerate(arguments[2:], 1)}
@@ -180,31 +183,33 @@ def _classify_shell_script_words(script: str, arguments: Sequence[str]) -> Itera
         if len(variables) > prelude[0].count("=$1"):
             script = script.replace('"$@"', arguments[-1])
         if _EVALUATES_VALUES.search(script):
-            yield script, Role.SHELL_TEXT
+            yield script, PlaceholderRole.SHELL_TEXT
     else:
         # The script may expand its arguments without quotes.
-        yield from _pair_texts_with_role(arguments, Role.SHELL_TEXT)
+        yield from _pair_texts_with_role(arguments, PlaceholderRole.SHELL_TEXT)
     for words in _split_script_into_commands(script):
         for text, role in _classify_words_of_script_command(words):
             yield text, role
             # A variable, or the input of an interpreter, may hold any value that the script receives.
-            if "$" in text and role >= Role.SETUP and not _ASSIGNMENT.match(text):
-                yield from _pair_texts_with_role((script, *arguments), Role.SETUP)
+            if "$" in text and role >= PlaceholderRole.SETUP and not _ASSIGNMENT.match(text):
+                yield from _pair_texts_with_role((script, *arguments), PlaceholderRole.SETUP)
 
 
 def _classify_words_of_script_command(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in one command of a script. `$stdin` stands for code that an interpreter reads from its input."""
     while words and (words[0] in _KEYWORDS or _ASSIGNMENT.match(words[0])):
-        yield words[0], Role.SETUP
+        yield words[0], PlaceholderRole.SETUP
         words = words[1:]
     if words and words[0] in _ASSIGNING_COMMANDS:
-        yield from _pair_texts_with_role((word for word in words if "=" in word or "$" not in word), Role.SETUP)
+        yield from _pair_texts_with_role(
+            (word for word in words if "=" in word or "$" not in word), PlaceholderRole.SETUP
+        )
         return
     yield from _classify_command_words(words)
     name = _get_program_basename(words[0]) if words else ""
     is_interpreter = _SHELL.fullmatch(name) or _INTERPRETER.fullmatch(name)
     if name == "xargs" or (is_interpreter and ("-" in words[1:2] or all(word.startswith("-") for word in words[1:]))):
-        yield "$stdin", Role.SETUP
+        yield "$stdin", PlaceholderRole.SETUP
 
 
 def _split_script_into_commands(script: str) -> Iterator[list[str]]:

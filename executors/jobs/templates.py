@@ -177,7 +177,7 @@ def find_placeholders_without_value(template: Template, work: AddWork, inputs: C
     return [name for name in required if name not in available]
 
 
-def find_placeholders_unsupported_at_level(template: Template, provided: Collection[str], level: int) -> list[str]:
+def find_placeholders_old_nodes_cannot_fill(template: Template, provided: Collection[str], level: int) -> list[str]:
     """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
     if level >= AUTOMATIC_PLACEHOLDERS:
         return []
@@ -219,7 +219,7 @@ def build_input_list_file_name(prefix: str) -> str:
     return f"inputs-{prefix.replace('/', '%2F')}.txt"
 
 
-def validate(template: Template) -> list[str]:
+def find_template_errors(template: Template) -> list[str]:
     """Return the template's errors that do not depend on a work item, or an empty list if it is valid.
 
     The template is rendered as if every parameter and input were available, and its patterns are compiled.

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from executors.engines import heuristic_weights, player_options, version_players
 from executors.engines import modes as engine_modes
 from executors.jobs import templates
-from executors.jobs.placeholder_roles import NODE_CODE, Role, classify_template_placeholders
+from executors.jobs.placeholder_roles import NODE_CODE, PlaceholderRole, classify_template_placeholders
 from ringrift_cluster.api.outside_paths import contains_path_outside_job
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
@@ -43,10 +43,12 @@ _DATA_INPUT = re.compile(r"a|b|model|weights|init|state|(?:games|data)(?:-.*)?")
 _ENGINE_NAMES = frozenset({"engine", "engine_mode"})
 
 _ROLE_DESCRIPTIONS = {
-    Role.ARGUMENT: "would add an option to the command line",
-    Role.SHELL_TEXT: "is parsed by a shell, so it must be a single word without shell syntax",
-    Role.SETUP: "is part of the environment, of source code or of a launcher's arguments, so it must be a number",
-    Role.PROGRAM: "selects a program, a command line or a directory of the job",
+    PlaceholderRole.ARGUMENT: "would add an option to the command line",
+    PlaceholderRole.SHELL_TEXT: "is parsed by a shell, so it must be a single word without shell syntax",
+    PlaceholderRole.SETUP: (
+        "is part of the environment, of source code or of a launcher's arguments, so it must be a number"
+    ),
+    PlaceholderRole.PROGRAM: "selects a program, a command line or a directory of the job",
 }
 
 
@@ -168,10 +170,10 @@ def _find_admin_only_values_in_work_item(state: State, item: AddWork, takes: Seq
         yield from _find_unsafe_work_id_or_config_name(state, item, template)
 
 
-def _find_placeholder_role(template: Template | None, name: str) -> Role | None:
+def _find_placeholder_role(template: Template | None, name: str) -> PlaceholderRole | None:
     """Return the role of the parameter or input with this name, or None if the template does not use it."""
     if template is None:
-        return Role.PROGRAM if name in NODE_CODE else None
+        return PlaceholderRole.PROGRAM if name in NODE_CODE else None
     roles = classify_template_placeholders(template)
     listed = (role for key, role in roles.items() if key.endswith("*") and name.startswith(key[:-1]))
     return max(filter(None, (roles.get(name), *listed)), default=None)
@@ -197,13 +199,13 @@ def _find_admin_only_values_in_parameter(
         yield f"the parameter {name!r} {problem}"
 
 
-def _describe_unsafe_value(role: Role, value: str) -> str:
+def _describe_unsafe_value(role: PlaceholderRole, value: str) -> str:
     """Describe how a value in this role could choose code, or return an empty string."""
-    if role is not Role.PROGRAM and _NUMBER.fullmatch(value):
+    if role is not PlaceholderRole.PROGRAM and _NUMBER.fullmatch(value):
         return ""
-    if role >= Role.SETUP or (role is Role.SHELL_TEXT and not _PLAIN_WORD.fullmatch(value)):
+    if role >= PlaceholderRole.SETUP or (role is PlaceholderRole.SHELL_TEXT and not _PLAIN_WORD.fullmatch(value)):
         return _ROLE_DESCRIPTIONS[role]
-    if role is Role.ARGUMENT and _OPTION.match(value):
+    if role is PlaceholderRole.ARGUMENT and _OPTION.match(value):
         return _ROLE_DESCRIPTIONS[role]
     if contains_path_outside_job(value):
         return "names a path outside the job's directory, and its extension is not that of a data file, such as .npz"
@@ -244,7 +246,7 @@ def _find_admin_only_input_names(
             names += [name for name in placeholders if re.match(rf"{re.escape(take.name)}[0-9]", name)]
     for name in names:
         role = _find_placeholder_role(template, name)
-        if role is Role.PROGRAM or (role is Role.SETUP and not _DATA_INPUT.fullmatch(name)):
+        if role is PlaceholderRole.PROGRAM or (role is PlaceholderRole.SETUP and not _DATA_INPUT.fullmatch(name)):
             yield f"the input {name!r} {_ROLE_DESCRIPTIONS[role]}"
 
 
@@ -253,7 +255,9 @@ def _find_unsafe_work_id_or_config_name(state: State, item: AddWork, template: T
     roles = classify_template_placeholders(template)
     for role in filter(None, map(roles.get, ("work", "job"))):
         # An ID contains no shell syntax, and templates often pass it in a variable as the name of a run.
-        if problem := _describe_unsafe_value(Role.SHELL_TEXT if role is Role.SETUP else role, item.work):
+        if problem := _describe_unsafe_value(
+            PlaceholderRole.SHELL_TEXT if role is PlaceholderRole.SETUP else role, item.work
+        ):
             yield f"the ID {item.work!r} {problem}"
     values = {"config": item.config, **templates.parse_config_key(item.config)} if item.config else {}
     for name, value in values.items():

@@ -419,7 +419,7 @@ def _build_stage_from_toml_table(
     program = stage_layout.enable_training_state_if_used(
         name, bind_template_to_checkout(program, checkout, python), params
     )
-    if problems := templates.validate(program):
+    if problems := templates.find_template_errors(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
     return ProjectStage(
         name,

@@ -120,7 +120,7 @@ def iter_unsupported_placeholder_warnings(
     name: str, program: Template, params: Collection[str], level: int
 ) -> Iterator[str]:
     """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
-    if later := templates.find_placeholders_unsupported_at_level(program, params, level):
+    if later := templates.find_placeholders_old_nodes_cannot_fill(program, params, level):
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
         yield (
             f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "

@@ -59,7 +59,7 @@ class Trial:
         program_env_file: Path | None = None,
     ) -> None:
         """Validate the template and prepare the job directory. Raises TrialError."""
-        if problems := templates.validate(template) or output_patterns.describe_slow_regexes(template):
+        if problems := templates.find_template_errors(template) or output_patterns.describe_slow_regexes(template):
             raise TrialError("; ".join(problems))
         if engine_error := engine_modes.describe_unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)

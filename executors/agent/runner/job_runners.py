@@ -138,9 +138,9 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 )
                 with suppress_state_db_errors(*key):
                     self.resources.state_db.delete_job_record(*key)
-                self.record_gpus_freed(runner.job.gpus)
+                self.record_job_finished_on_gpus(runner.job.gpus)
 
-    def record_gpus_freed(self, gpus: Collection[str]) -> None:
+    def record_job_finished_on_gpus(self, gpus: Collection[str]) -> None:
         """Record that a job on these GPUs has finished. GPUs that another running job shares remain in use."""
         shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
         self.node.record_job_ended_on_gpus(set(gpus) - shared)

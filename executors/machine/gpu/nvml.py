@@ -412,7 +412,7 @@ class NvmlScanner:
         return None
 
 
-class TimeLimitedScanner:
+class GpuScannerWithTimeout:
     """Runs another scanner with a timeout, because a driver can hang for hours.
 
     While the driver hangs, or if a scan fails, all GPUs from the last scan are reported as faulty.

@@ -185,7 +185,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
             f"template {name!r} requires {placeholders}, which the item does not provide; "
             f"template parameters: {parameter_names}"
         )
-    if later := templates.find_placeholders_unsupported_at_level(template, {*command.params, *input_names}, level):
+    if later := templates.find_placeholders_old_nodes_cannot_fill(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
         return f"{subject} {format_feature_level_requirement(AUTOMATIC_PLACEHOLDERS, level)}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)

@@ -134,7 +134,9 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
-        errors = templates.validate(decoded) or await asyncio.to_thread(output_patterns.describe_slow_regexes, decoded)
+        errors = templates.find_template_errors(decoded) or await asyncio.to_thread(
+            output_patterns.describe_slow_regexes, decoded
+        )
         if errors:
             raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
     if isinstance(decoded, st.Host):

@@ -23,7 +23,7 @@ from executors.agent.self_check import run_test_job
 from executors.drivers.local import LocalDriver
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
-from executors.machine.gpu.nvml import NvmlScanner, TimeLimitedScanner
+from executors.machine.gpu.nvml import GpuScannerWithTimeout, NvmlScanner
 from executors.machine.host import GIB, DiskSpace
 from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
 from ringrift_cluster.config.node_settings import Settings
@@ -160,7 +160,7 @@ async def run_local_machine_diagnostics(
 
 async def _check_machine_can_run_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
     granted = AllowedGpuScanner(NvmlScanner(), GpuAllowlist.from_setting_and_environment(config.gpus, os.environ))
-    with contextlib.closing(TimeLimitedScanner(granted)) as scanner:
+    with contextlib.closing(GpuScannerWithTimeout(granted)) as scanner:
         scan = scanner.scan()
     machine = f"{sys.platform}-{platform.machine()}"
     facts = PeerFacts(platform=machine, gpus=scan.gpus, gpu_driver=scan.driver, cuda=scan.cuda)

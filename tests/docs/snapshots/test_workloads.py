@@ -56,7 +56,9 @@ def test_invalid_text(read: Callable[[str], object], texts: Iterable[str], snaps
 def test_invalid_templates(snapshot: SnapshotAssertion) -> None:
     invalid = [Template(argv=(text,)) for text in (" ", "{", "{a b}", "p\0")]
     invalid += [Template(argv=("p",), cwd="{each:games}"), Template(argv=("p",), env={"A=B": "x"})]
-    assert "\n".join(problem for template in invalid for problem in templates.validate(template)) == snapshot
+    assert (
+        "\n".join(problem for template in invalid for problem in templates.find_template_errors(template)) == snapshot
+    )
 
 
 def test_uncountable_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:

@@ -6,12 +6,12 @@ import shlex
 
 import pytest
 
-from executors.jobs.placeholder_roles import Role, classify_template_placeholders
+from executors.jobs.placeholder_roles import PlaceholderRole, classify_template_placeholders
 from ringrift_cluster.projects.shell_commands import build_stage_argv
 from statemachine.settings.templates import Template
 
 COMMANDS = {
-    Role.PROGRAM: [
+    PlaceholderRole.PROGRAM: [
         "{x}",
         "{x:.py} --games 1",
         "/opt/{x}/engine",
@@ -34,7 +34,7 @@ COMMANDS = {
         "sh -c '2>/dev/null {x}'",
         "ssh host {x}",
     ],
-    Role.SETUP: [
+    PlaceholderRole.SETUP: [
         "timeout {x} engine",
         "env {x}",
         "env -u A {x}",
@@ -49,8 +49,8 @@ COMMANDS = {
         "sh -c 'for name in {x}; do $name; done'",
         "sh -c \"python -c 'import {x}'\"",
     ],
-    Role.SHELL_TEXT: ["sh -c 'engine --games {x}'", "bash -lc 'engine > {x}'", "sh -c 'engine $1' sh {x}"],
-    Role.ARGUMENT: [
+    PlaceholderRole.SHELL_TEXT: ["sh -c 'engine --games {x}'", "bash -lc 'engine > {x}'", "sh -c 'engine $1' sh {x}"],
+    PlaceholderRole.ARGUMENT: [
         "engine {x}",
         "{python} -m engine --games {x}",
         "{python} -c pass {x}",
@@ -59,13 +59,20 @@ COMMANDS = {
         "bash run.sh {x}",
         "engine {y}{x}",
     ],
-    Role.VALUE: ["engine --games={x}"],
+    PlaceholderRole.VALUE: ["engine --games={x}"],
 }
 SCRIPTS = {
-    Role.PROGRAM: ["{x} --games 1", "make\npython {x}", "source {x}", 'eval "engine {x}"', "true | '{x}'", "cd {x}"],
-    Role.SETUP: ["A={x} engine", "python - <<END\nimport {x}\nEND"],
-    Role.SHELL_TEXT: ["bash -c 'engine {x}'", "[[ {x} -gt 1 ]]"],
-    Role.ARGUMENT: [
+    PlaceholderRole.PROGRAM: [
+        "{x} --games 1",
+        "make\npython {x}",
+        "source {x}",
+        'eval "engine {x}"',
+        "true | '{x}'",
+        "cd {x}",
+    ],
+    PlaceholderRole.SETUP: ["A={x} engine", "python - <<END\nimport {x}\nEND"],
+    PlaceholderRole.SHELL_TEXT: ["bash -c 'engine {x}'", "[[ {x} -gt 1 ]]"],
+    PlaceholderRole.ARGUMENT: [
         "python train.py --games {x}",
         "cd {tree} && {python} {tree}/train.py \\\n  {x} # {x}",
         "export PATH=$HOME/bin:$PATH\nengine {y} '{x}' {each:games}",
@@ -74,29 +81,32 @@ SCRIPTS = {
 
 
 @pytest.mark.parametrize(("command", "role"), [(text, role) for role, texts in COMMANDS.items() for text in texts])
-def test_the_role_in_a_command(command: str, role: Role):
+def test_the_role_in_a_command(command: str, role: PlaceholderRole):
     words = tuple(shlex.split(command))
     assert classify_template_placeholders(Template(argv=words))["x"] is role
     assert classify_template_placeholders(Template(argv=("true",), result=words))["x"] is role
 
 
 @pytest.mark.parametrize(("script", "role"), [(text, role) for role, texts in SCRIPTS.items() for text in texts])
-def test_the_role_in_the_script_of_a_project(script: str, role: Role):
+def test_the_role_in_the_script_of_a_project(script: str, role: PlaceholderRole):
     assert classify_template_placeholders(Template(argv=tuple(build_stage_argv(script, shell=True))))["x"] is role
 
 
 def test_the_most_powerful_use_decides():
     roles = classify_template_placeholders(Template(argv=("engine", "{x}", "{y}"), env={"A": "{x}"}, cwd="/opt/{y}"))
-    assert (roles["x"], roles["y"]) == (Role.SETUP, Role.PROGRAM)
+    assert (roles["x"], roles["y"]) == (PlaceholderRole.SETUP, PlaceholderRole.PROGRAM)
 
 
 @pytest.mark.parametrize(
     "argv", [("sh", "{each:x}"), ("sh", "{inputs:x}"), build_stage_argv("sh {each:x}", shell=True)]
 )
 def test_a_list_of_inputs_has_a_role(argv: tuple[str, ...]):
-    assert classify_template_placeholders(Template(argv=tuple(argv)))["x*"] is Role.PROGRAM
+    assert classify_template_placeholders(Template(argv=tuple(argv)))["x*"] is PlaceholderRole.PROGRAM
 
 
 @pytest.mark.parametrize("name", ["program", "referee_program", "script", "command", "checkout", "options"])
 def test_a_name_marks_an_argument_as_code(name: str):
-    assert classify_template_placeholders(Template(argv=("referee", f"--engine={{{name}}}")))[name] is Role.PROGRAM
+    assert (
+        classify_template_placeholders(Template(argv=("referee", f"--engine={{{name}}}")))[name]
+        is PlaceholderRole.PROGRAM
+    )

@@ -12,10 +12,10 @@ from executors.jobs.templates import (
     build_input_list_file_name,
     derive_seed_from_id,
     find_placeholders_without_value,
+    find_template_errors,
     list_input_placeholder_prefixes,
     render_job_command,
     used_parameter_names,
-    validate,
 )
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -138,11 +138,11 @@ def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
     ],
 )
 def test_a_template_that_can_fit_no_item_is_refused(template: Template, problem: str) -> None:
-    assert any(problem in text for text in validate(template))
+    assert any(problem in text for text in find_template_errors(template))
 
 
 def test_a_template_with_unknown_names_may_still_fit_an_item() -> None:
-    assert validate(Template(argv=("{python}", "-m", "x", "--a={anything.at/all}", "{inputs:data}"))) == []
+    assert find_template_errors(Template(argv=("{python}", "-m", "x", "--a={anything.at/all}", "{inputs:data}"))) == []
 
 
 def test_built_ins_are_the_documented_ones() -> None:
@@ -173,8 +173,8 @@ def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
         templates.render_job_command(template, AddWork("w", "t", params={"games": "g"}), job(), none, {}).argv[1]
         == "--db=g"
     )
-    assert validate(template) == []
-    (problem,) = validate(Template(argv=("p",), cwd="{each:games}"))
+    assert find_template_errors(template) == []
+    (problem,) = find_template_errors(Template(argv=("p",), cwd="{each:games}"))
     assert "cwd" in problem
 
 

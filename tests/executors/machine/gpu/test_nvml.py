@@ -18,9 +18,9 @@ from executors.machine.gpu.nvml import (
     RECOVERY_DESCRIPTIONS,
     SLOWDOWNS,
     GpuReading,
+    GpuScannerWithTimeout,
     GpuScanResult,
     NvmlScanner,
-    TimeLimitedScanner,
 )
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer
@@ -334,7 +334,7 @@ class Hanging(ScriptedGpus):
 
 def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> None:
     hanging = Hanging()
-    patient = TimeLimitedScanner(hanging, 0.0)
+    patient = GpuScannerWithTimeout(hanging, 0.0)
     wait_until(lambda: faults(patient.scan()) == {"GPU-0": ""}, "the first answer", 10)
     hanging.may_answer.clear()
     for _ in range(2):
@@ -351,12 +351,12 @@ def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> Non
 def test_a_driver_that_hangs_from_the_first_moment_keeps_no_node_from_starting() -> None:
     hanging = Hanging()
     hanging.may_answer.clear()
-    scan = TimeLimitedScanner(hanging, 0.0).scan()
+    scan = GpuScannerWithTimeout(hanging, 0.0).scan()
     assert (faults(scan), scan.absent) == ({"unseen": HUNG_DRIVER_FAULT}, HUNG_DRIVER_FAULT)
     hanging.may_answer.set()
 
 
 def test_a_scan_that_fails_is_a_fault_and_does_not_end_the_agent(caplog: pytest.LogCaptureFixture) -> None:
-    scan = TimeLimitedScanner(NvmlScanner(None)).scan()
+    scan = GpuScannerWithTimeout(NvmlScanner(None)).scan()
     assert re.match("driver: .*AttributeError", faults(scan)["unseen"])
     assert "event=gpu_scan_failed" in caplog.text
