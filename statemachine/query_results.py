@@ -25,6 +25,7 @@ class Why(Struct, frozen=True):
 class Alarm(Struct, frozen=True):
     """An alert about a condition that needs an operator's attention. The manual lists the kinds."""
 
+    #: The kind of alert, as listed in docs/reference/alerts.md.
     kind: str
     work_type: str
     #: The number of affected work items, champions, stages, nodes, candidates, configs, machines or machine types.
@@ -77,7 +78,9 @@ class Repeated(Struct, frozen=True):
     """An evaluation that another node repeated with the same seed. `verdict` is `equal`, `similar` or `different`."""
 
     match: str
+    #: The node that ran the original evaluation.
     node_id: str
+    #: The node that repeated it.
     repeated_by: str
     config: str
     verdict: str
@@ -112,6 +115,7 @@ class Manifest(Struct, frozen=True):
 class File(Struct, frozen=True):
     """One file in a node's manifest. `board`, `players` and `game_count` are derived from its config and counts."""
 
+    #: The name of the file, or its digest if it has no name.
     path: str
     #: The SHA-256 digest of the file.
     hash: str

@@ -219,10 +219,13 @@ class Take(Value, frozen=True):
 class Output(Value, frozen=True):
     """A file that a job produced. It has already been hashed and is stored on the node that reports it."""
 
+    #: The path relative to the job's output directory.
     path: Short
     digest: Digest
     size_bytes: Natural
+    #: The artifact kind, such as `games` or `model`.
     kind: Id
+    #: Counts that describe the contents, such as the number of games.
     counts: Counts = {}
 
 

@@ -20,9 +20,13 @@ class ArtifactMetadata(Struct, frozen=True):
 
     #: The ID of the owning cluster, or empty if unknown.
     cluster_id: str
+    #: The file's entry in the owning cluster's list of artifacts.
     artifact: Artifact | None = None
+    #: The model record, if the file is a model.
     model: Model | None = None
+    #: The provenance, if the file is a model.
     derivation: Derivation | None = None
+    #: The version of this metadata format.
     format: int = FORMAT
     #: The size of the model's training state, while the cluster lists that state. Release 0.4.0 does not write it.
     state_bytes: int | UnsetType = UNSET
@@ -35,6 +39,7 @@ class OrphanedCopy(Struct, frozen=True):
     size_bytes: int
     #: The wall-clock time at which the file was last used on a node, or uploaded to a bucket.
     modified_ms: int
+    #: The records that were stored next to the file.
     metadata: ArtifactMetadata
     #: The format detected from the file's first bytes. Set only if the metadata has no `artifact`.
     file_format: str = ""

@@ -197,8 +197,9 @@ class Settings(BaseSettings):
     )
     gang_network: str = Field(
         "",
-        description="Name of a private network on which this node can reach all nodes with the same name, on every "
-        "port. Only such nodes run jobs that need several nodes. That traffic is not authenticated or encrypted.",
+        description="Name of this node's private network, for jobs that need several nodes. Nodes with the same "
+        "network name must reach each other on every port. Only nodes with a network name run such jobs, whose "
+        "traffic is not authenticated or encrypted.",
     )
     gang_interface: str = Field("", description="Network interface of --gang-network, such as eth0.")
     store_bytes: Bytes = Field(
@@ -232,7 +233,8 @@ class Settings(BaseSettings):
         description="Credentials file for the bucket, in the format of ~/.aws/credentials. Default: the AWS_... "
         "environment variables.",
     )
-    #: Webhook that receives JSON when alerts fire and resolve. It is a secret because chat webhook URLs contain a key.
+    #: URL of a webhook that receives JSON when alerts fire and resolve. The URL is treated as a secret, since chat
+    #: webhook URLs contain a key.
     alert_url: SecretStr | None = None
     #: The cluster's root token. Setting it enables authentication.
     auth_token: SecretStr | None = None

@@ -41,7 +41,7 @@ PROCESS_METRICS: Mapping[str, str] = {
     "raft_elections_total": "Leader elections that this voter started",
     "raft_snapshots_written_total": "Snapshots that this voter wrote",
     "raft_snapshots_installed_total": "Snapshots that this voter received from the leader",
-    "raft_turn_max_seconds": "Longest turn of the consensus thread, excluding disk syncs",
+    "raft_turn_max_seconds": "Longest loop iteration of the consensus thread, excluding disk syncs",
     "raft_stall_max_seconds": "Longest delay of the consensus thread's timer",
     "relay_channel_open": "1 if this follower has a reverse tunnel to a voter",
     "relay_channel_opened_total": "Reverse tunnels that this follower opened",

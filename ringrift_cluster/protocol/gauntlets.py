@@ -17,7 +17,7 @@ from statemachine.types import GauntletId, Id
 class Thoroughness(StrEnum):
     """The number of games in a manually started gauntlet. More games detect smaller Elo differences."""
 
-    #: 20 games. This gives a rough Elo estimate, but rarely a decision.
+    #: 40 games (20 below feature level 4). This gives a rough Elo estimate, but rarely a decision.
     QUICK = "quick"
     #: 50 games. With the default bounds, 4 of 10 models that are 140 Elo stronger are accepted.
     STANDARD = "standard"

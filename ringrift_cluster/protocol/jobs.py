@@ -58,6 +58,7 @@ class JobLosses(Struct, frozen=True):
     """The loss curves that a training job has reported so far, by name. `run` is its display name, such as g12."""
 
     config: str
+    #: The display name of the training run, such as `g12`.
     run: str
     #: The time of the first report, on the clock of the job's node.
     began_at_ms: int

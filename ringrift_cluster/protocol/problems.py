@@ -106,6 +106,7 @@ class ProblemDocument(Struct, frozen=True, omit_defaults=True):
     status: int = 0
     #: A short description of the error code.
     title: str = ""
+    #: A link to the description of the error code.
     type: str = "about:blank"
     instance: str = ""
     leader: LeaderHint | None = None

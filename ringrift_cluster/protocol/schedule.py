@@ -97,6 +97,7 @@ class LearntSpeed(Struct, frozen=True):
 
     work_type: str
     config: str
+    #: The name of the GPU, or `cpu`.
     device: str
     #: Number of jobs that share the GPU.
     sharers: int

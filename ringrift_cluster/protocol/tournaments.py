@@ -49,8 +49,9 @@ class MatchView(Struct, frozen=True):
     round: int
     a: str | None
     b: str | None
-    #: A win scores 1 point and a draw 0.5 points.
+    #: The points of player `a`. A win scores 1 point and a draw 0.5 points.
     points_a: float
+    #: The points of player `b`.
     points_b: float
     games: int
     #: One of: `waiting` (for other matches), `open`, `over`.

@@ -51,6 +51,7 @@ class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     depends_on: tuple[Id, ...] = ()
     #: Default: the template's resource needs, or one CPU slot.
     needs: Needs | None = None
+    #: Number of failed attempts after which the item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Maximum run time of one attempt. 0 uses the setting for the work type.
     timeout_seconds: Seconds = 0

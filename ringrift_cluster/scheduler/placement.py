@@ -66,7 +66,7 @@ MAX_BLOCKED, MAX_RESERVATIONS = 256, 16
 
 
 def place_work(state: State) -> list[Command]:
-    """Return placement commands for the pending work items that fit on a node now.
+    """Assign pending work items to the nodes that have capacity for them now.
 
     This runs on the consensus thread, so its cost must not grow with the queue length. It examines a bounded prefix of
     each queue, tries each unsatisfiable demand once, and re-evaluates only the nodes that have changed.

@@ -16,7 +16,7 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 
 
 def preempt_selfplay(state: State) -> list[Command]:
-    """Stop the self-play jobs that occupy the resources reserved for each overdue training job."""
+    """Stop self-play jobs to free resources for each training item that has waited too long."""
     if not _has_overdue_training(state):
         return []
     nodes = get_node_cache(state)

@@ -30,6 +30,7 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     depends_on: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
     #: Resource requirements. Default: those of the template, or one CPU slot if the template has none.
     needs: Needs | None = None
+    #: Number of failed attempts after which the item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Maximum run time of a job. If 0, the timeout configured for the work type applies.
     timeout_ms: Natural = 0
@@ -39,7 +40,7 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     unique: Annotated[str, Meta(max_length=128)] = ""
     #: The gauntlet for which the item plays games, if any.
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
-    #: The time of the request on the sender's clock.
+    #: The wall-clock time at which a node received the request.
     at_ms: Natural = 0
 
     @property

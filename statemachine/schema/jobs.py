@@ -73,8 +73,9 @@ class Membership(Struct, frozen=True, gc=False):
     checkpoint: str = ""
     #: Whether all members have reached the start barrier.
     may_start: bool = False
-    #: The rendezvous address and port of rank 0. The other ranks have them once `may_start` is true.
+    #: The rendezvous address of rank 0. The other ranks have it once `may_start` is true.
     address: str = ""
+    #: The rendezvous port of rank 0.
     port: int = 0
     failure: MemberFailure | None = None
 
@@ -141,7 +142,8 @@ class Job(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Set if the job is a member of a gang.
     gang: Annotated[Membership | UnsetType, SinceLevel(GANGS)] = UNSET
-    #: While `lease_ms` is a start lease, the longer lease that replaces it when the job is renewed or starts; then 0.
+    #: The longer lease that replaces the initial short `lease_ms` when the job starts or is renewed. It is 0
+    #: afterwards.
     full_lease_ms: Annotated[int | UnsetType, SinceLevel(START_LEASES)] = UNSET
 
     @property

@@ -83,9 +83,9 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     backoff_jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 0
     #: Time between SIGTERM and SIGKILL.
     grace_ms: Span = 60_000
-    #: Half-life of a node's failure and flap counts.
+    #: Time after which a node's counts of failed jobs and of recoveries from missed heartbeats are halved.
     failure_half_life_ms: Span = 1_800_000
-    #: How long a GPU is drained after its node reports it as suspect.
+    #: How long a GPU gets no new jobs after its node reports that the GPU may be faulty.
     gpu_suspect_ms: Span = 3_600_000
     #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption.
     yield_after_ms: Natural = 600_000
@@ -97,7 +97,7 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     checkpoint_ms: Annotated[Natural, SinceLevel(CHECKPOINT_REPLICATION)] = 300_000
     #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
     gpu_idle_ms: Annotated[Natural, SinceLevel(IDLE_GPU_REPORTS)] = 900_000
-    #: Upper limit of the lease of a job that runs on several nodes. It is raised to three times `heartbeat_ms`.
+    #: Maximum lease of a job that runs on several nodes. If three times `heartbeat_ms` is longer, that value applies.
     gang_lease_ms: Annotated[Span, SinceLevel(GANGS)] = 120_000
 
     def lease_duration_ms(self, work_type: str) -> int:
@@ -135,12 +135,14 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
 class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     """How long finished work, dead nodes, games and models are retained."""
 
-    #: How long finished work items and their jobs are retained. Duplicate commands are recognized during this time.
+    #: How long finished work items and their jobs are retained. A repeated request for an item is recognized as a
+    #: duplicate during this time.
     work_ms: Span = 7 * 86_400_000
     #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state
     #: remains until it is retired.
     dead_peer_ms: Span = 86_400_000
-    #: How long revoked and expired tokens are retained. During this time, their use is rejected with the reason.
+    #: How long revoked and expired tokens are retained. During this time, the error for such a token says why it is no
+    #: longer valid.
     token_ms: Span = 7 * 86_400_000
     #: The amount of self-play data that is retained, as a multiple of the training window.
     window_multiple: Annotated[int, Meta(ge=1, le=1000)] = 3
@@ -300,7 +302,8 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     rented: Rented | None = None
     #: The hourly cost in cents, including electricity. Null if unknown.
     cents: Annotated[Count | None, SinceLevel(MACHINE_DETAILS)] = None
-    #: The hourly cost in currency units, such as 0.384, instead of `cents`. Whole cents are stored in `cents`.
+    #: The hourly cost in currency units, such as 0.384, as an alternative to `cents`. A price that is a whole number of
+    #: cents is stored in `cents` instead.
     price_per_hour: Annotated[Price | UnsetType, SinceLevel(PRICE_HISTORY)] = UNSET
 
 

@@ -78,7 +78,8 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
     window_games: Annotated[int, Meta(ge=1, le=10**9)] = 5_000
     #: Training is not queued while this many candidate models await a gating decision.
     max_candidates: Annotated[int, Meta(ge=1, le=100)] = 1
-    #: Initial growth of the training window, as a percentage of the games beyond `window_games`. Growth slows later.
+    #: How fast the training window grows once more than `window_games` games have been played. At first, it grows by
+    #: this percentage of the additional games, and later more slowly.
     window_growth_percent: Annotated[int, Meta(ge=0, le=100), SinceLevel(ADAPTIVE_TRAINING)] = 0
     #: Optimizer steps per 1,000 new games, which overrides the stage's `steps` parameter. Use 0 to keep that parameter.
     steps_per_thousand_games: Annotated[int, Meta(ge=0, le=10**9), SinceLevel(ADAPTIVE_TRAINING)] = 0
@@ -91,9 +92,11 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The stage that plays games between two players.
     stage: Stage
-    #: The null hypothesis of the SPRT: the candidate is this much stronger than the champion, and is rejected.
+    #: The candidate's Elo gain under the null hypothesis of the SPRT. If the test accepts this hypothesis, the
+    #: candidate is rejected.
     elo0: Elo = 0
-    #: The alternative hypothesis of the SPRT: the candidate is this much stronger, and is promoted.
+    #: The candidate's Elo gain under the alternative hypothesis of the SPRT. If the test accepts this hypothesis, the
+    #: candidate is promoted.
     elo1: Elo = 70
     #: Probability of promoting a candidate whose true gain is `elo0`.
     alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
@@ -109,7 +112,8 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     baselines: tuple[NamePart, ...] = ("random",)
     #: Number of games that a new champion plays against each baseline.
     baseline_games: Count = 40
-    #: How a model plays when it is rated. This value is part of the player's name.
+    #: The search settings with which a model plays its rated games, such as `policy-only` or `gumbel-mcts:64`. They
+    #: follow the `@` in the player's name.
     harness: NamePart = "policy-only"
     #: Number of games in a new champion's regression check against its predecessor, which is restored if it is
     #: stronger. Use 0 to disable the check.
@@ -136,7 +140,8 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     gate: Gate
     #: If false, the training pipeline queues no work for the config. Tests and tournaments still run.
     enabled: bool = True
-    #: Number of players per game. A group has 2 games for two players, and 2n games for n > 2 players.
+    #: Number of players per game. An evaluation plays each opening 2 times with two players, and 2n times with n > 2
+    #: players.
     players: Annotated[int, Meta(ge=2, le=8)] = 2
     #: The config's share of self-play, relative to the weights of the other configs.
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
@@ -147,7 +152,8 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     boost: Annotated[int, Meta(ge=0, le=6), SinceLevel(FAIR_SHARE_SETTINGS)] = 0
     #: Self-play is not queued while the champion's rating is at least this high. Use 0 for no target.
     target_elo: Annotated[int, Meta(ge=0, le=4_000), SinceLevel(TARGET_ELO)] = 0
-    #: The stage that prints a recorded game for display. Default: the built-in program, for the built-in file format.
+    #: The stage that prints a recorded game for display. Default: a built-in program that reads the built-in file
+    #: format.
     show: Annotated[Stage | None, SinceLevel(SHOW_AND_PLAY_STAGES)] = None
     #: The stage that lets users play against a model. Default: the built-in program, for the built-in games.
     play: Annotated[Stage | None, SinceLevel(SHOW_AND_PLAY_STAGES)] = None

@@ -26,9 +26,8 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The pattern of the files, relative to the job's output directory.
     glob: Annotated[str, Meta(min_length=1, max_length=256)]
-    #: The kind of the artifacts, such as `games` or `model`.
-    #: What the files are: `model`, `games` (training data), `records` (games that are only viewed, such as PGN or SGF
-    #: files), or any other name, under which the next stage can read them.
+    #: The artifact kind: `model`, `games` (training data), `records` (games that are only viewed, such as PGN or SGF
+    #: files), or any other name, under which the next stage can read the files.
     kind: Id
     #: How to count: lines, rows:TABLE or rows:TABLE:COLUMN=VALUE (SQLite), npz:ARRAY (length of the first axis), or
     #: json:KEY (a number at any depth). If empty, nothing is counted.
@@ -41,8 +40,8 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     partial: bool = False
     #: Additional counts for the same file, mapping a name to a counting method. They may be zero, as for draws.
     counts: Annotated[dict[Short, Short], Meta(max_length=16), SinceLevel(EXTRA_OUTPUT_COUNTS)] = {}
-    #: The location of a game's moves, used to count duplicate games once: a JSON Lines key, or TABLE:GAME:MOVE in
-    #: SQLite.
+    #: Where a game's moves are stored in the file: a JSON Lines key, or TABLE:GAME:MOVE in SQLite. If set, games with
+    #: identical moves are counted once.
     distinct: Annotated[Short, SinceLevel(EXTRA_OUTPUT_COUNTS)] = ""
     #: If true, `glob` matches directories instead of files. Each directory is stored as one artifact, and is unpacked
     #: for the jobs that read it. In `ringrift.toml`, `dir = "net"` is short for `glob = "net", directory = true`.
@@ -52,8 +51,7 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
 class Restart(Struct, frozen=True, forbid_unknown_fields=True):
     """The policy for restarting a failed program on the same node, before the failure is reported to the cluster.
 
-    A program is never restarted if it would fail again immediately or was stopped externally. See
-    `executors.agent.runner.restart_policy`.
+    A program is never restarted if it would fail again immediately or was stopped externally.
     """
 
     #: Maximum number of restarts within one job.
@@ -95,7 +93,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     defaults: Params = {}
     #: A directory on the node. Each job gets its own copy of it at {tree}.
     tree: Text = ""
-    #: Patterns of paths to exclude from the copy, relative to the tree, such as data/*.db.
+    #: Patterns of paths to exclude from the job's copy of the code, relative to its root, such as data/*.db.
     leave_out: Annotated[tuple[Short, ...], Meta(max_length=64), SinceLevel(TREE_EXCLUSIONS)] = ()
     #: The project (setting project/NAME) whose selected code version is used instead of a directory on the node.
     project: Annotated[Short, SinceLevel(CODE_VERSIONS)] = ""
@@ -103,7 +101,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     private: bool = False
     #: Output kinds that the job must produce. If one is missing, the job fails even with exit code 0.
     require_outputs: tuple[Short, ...] = ()
-    #: Counts that must be greater than zero.
+    #: The names of the counts, such as `games`, that the job must report as greater than zero.
     require_counts: tuple[Short, ...] = ()
     #: Rules for finding and counting output files.
     outputs: Annotated[tuple[OutputRule, ...], Meta(max_length=32)] = ()
@@ -126,10 +124,11 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     grace_ms: Natural = 0
     #: The niceness of the program. A higher value gives it a lower CPU priority.
     nice: Annotated[int, Meta(ge=0, le=19)] = 0
-    #: The restart policy. If None, every failure is reported to the cluster, which decides whether to retry.
+    #: The policy for restarting a failed program on the same node. If unset, every failure is reported to the cluster,
+    #: which decides whether to retry.
     restart: Restart | None = None
-    #: For an evaluation that reports only wins, losses and draws: the number of seats that participant_a has in each
-    #: game. `both` means one seat in half of the games and all but one seat in the other half. Null if unknown.
+    #: The number of seats that `participant_a` has in each game, for an evaluation that reports only wins, losses and
+    #: draws. `both` means one seat in half of the games and all but one seat in the other half. Null if unknown.
     seats_a: Annotated[Annotated[int, Meta(ge=1, le=7)] | Literal["both"] | None, SinceLevel(SEAT_COUNTS)] = None
     #: If true, `{state}` is a directory that is stored when the job succeeds and given to the config's next training
     #: job. In `ringrift.toml`, using `{state}` sets this field.

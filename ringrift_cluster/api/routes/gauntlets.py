@@ -110,7 +110,7 @@ async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     Mode `quick` plays 40 games (20 below feature level 4), `standard` 50, and `thorough` 100, plus the remaining games
     of the last opening.
 
-    The match is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` decides only large
+    The match is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
     differences.
 
     A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes

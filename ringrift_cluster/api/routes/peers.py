@@ -76,8 +76,8 @@ async def drain_gpu(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
 async def undrain_gpu(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
     """Resume scheduling jobs on a drained GPU.
 
-    This also applies to a GPU that its node drained as suspect. The GPU stays unavailable while the node still detects
-    a fault.
+    This also applies to a GPU that its node drained because of a suspected fault. The GPU stays unavailable while the
+    node still detects a fault.
     """
     return await commit_deduplicated(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
 

@@ -75,7 +75,7 @@ class AsgiAppDelegatingResponse(Response):
     ),
 )
 async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse:
-    """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
+    """The format is binary and intended for other nodes. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
     return AsgiAppDelegatingResponse(call.services.links.feed, call.is_token_still_valid)

@@ -184,7 +184,8 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
     """Search nodes, and get the allocation and measured utilization of the cluster.
 
     `text` is matched against the node's ID, hardware, labels, release and jobs, and the reason why it is unschedulable.
-    In a cluster with hundreds of machines, the table may be some seconds old, and the idle reasons up to a minute.
+    In a cluster with hundreds of machines, the table may be a few seconds old. The reasons why nodes are idle may be
+    up to a minute old.
     """
     cache, voters = call.services.node_table, call.services.replica.status().voters
 

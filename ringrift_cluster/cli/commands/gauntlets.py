@@ -30,7 +30,7 @@ def start_gauntlet(
     config: Config,
     mode: Annotated[
         Thoroughness,
-        Option(help="Match length: 40, 50 or 100 games. Short matches decide only large differences."),
+        Option(help="Match length: 40, 50 or 100 games. Short matches detect only large Elo differences."),
     ] = Thoroughness.STANDARD,
     model: Annotated[
         str | None, Option(help="The candidate model, such as g12. Default: the newest candidate.", names="model")

@@ -16,10 +16,10 @@ from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, 
 def show_work_distribution(
     call: CliContext,
     nodes_for: Annotated[
-        str, Option(help="Instead, list the nodes in order of preference for this work type, such as training.")
+        str, Option(help="Rank the nodes for this work type, such as training, instead of showing the schedule.")
     ] = "",
     config: Annotated[
-        str, Option(help="Instead, list the nodes in order of preference for this game config.", names="config")
+        str, Option(help="Rank the nodes for this game config instead of showing the schedule.", names="config")
     ] = "",
 ) -> None:
     """Show how work is divided among configs and nodes."""

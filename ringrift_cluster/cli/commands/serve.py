@@ -36,10 +36,10 @@ def start_node(config: Path | None, **settings: Any) -> None:
 
     If the disk is full, read-only or inaccessible, the node does not exit. It waits and resumes automatically.
 
-    Exit code 0: the node shut down cleanly. 2: the node could not start; the error on stderr explains what to change.
-    70: the node stopped itself, and a restart will not fix the cause. 75: restart the node, because its voters now
-    belong to another cluster, or its disk did not respond during a restart, or an ephemeral node could not complete
-    its handover.
+    The exit code is 0 after a clean shutdown. Code 2 means that the node could not start; the error on stderr explains
+    what to change. Code 70 means that the node stopped itself, and a restart will not fix the cause. Code 75 asks for a
+    restart, because the node's voters now belong to another cluster, its disk did not respond during a restart, or an
+    ephemeral node could not complete its handover.
     """
     from ringrift_cluster.node.process import serve as run_node
 

@@ -42,7 +42,7 @@ class BranchOperations(OperationGroup):
 
     @operation
     def branch_take_over(self, parent: str, name: str, reason: str) -> Flow[BranchMoved]:
-        """Make the parent config continue training from an experiment branch."""
+        """Apply an experiment branch's settings, code version, champion and games to its parent config."""
         body = BranchChange(parent=parent, name=name, reason=reason)
         return self.session.send_write("/branches/take-over", BranchMoved, body)
 

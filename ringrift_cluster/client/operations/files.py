@@ -84,7 +84,7 @@ class FileOperations(OperationGroup):
 
     @operation
     def add_games(self, path: Path, config: str, games: int, *, name: str = "") -> Flow[Stored]:
-        """Upload a games file, whose games count as newly played. In the result, `new` is false if already counted."""
+        """Upload a file of games, which count as newly played. The result's `new` is false for a duplicate file."""
         return self._upload_chunks(
             path, {"kind": "games", "config": config, "games": str(games), "name": name or path.name}
         )

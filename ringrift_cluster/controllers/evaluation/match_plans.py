@@ -56,7 +56,7 @@ CANNOT_PLAY = "player {} cannot play: "
 
 
 def advance_match_plans(state: State) -> list[Command]:
-    """Advance each running plan, and cancel the unfinished evaluations of plans that have ended."""
+    """Advance each running tournament and A/B test, and cancel the unfinished evaluations of those that have ended."""
     commands: list[Command] = []
     for match_plan in state.plans.values():
         if match_plan.status is not PlanStatus.RUNNING:

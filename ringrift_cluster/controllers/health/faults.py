@@ -43,7 +43,7 @@ def stop_hung_jobs(state: State) -> list[Command]:
 
 
 def lift_quarantine_if_majority_affected(state: State) -> list[Command]:
-    """Release all quarantined nodes of a hardware class (GPU or CPU-only) if more than half of it is quarantined.
+    """End the quarantine of all GPU nodes, or of all CPU-only nodes, if more than half of them are quarantined.
 
     If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From
     feature level 2, the state machine itself never quarantines more than half of a hardware class.

@@ -283,7 +283,10 @@ for _name, _function in maintenance_commands.COMMANDS.items():
 def show_autoscaling_status(
     call: CliContext,
     retry: Annotated[
-        str, Option(help="Try a machine type again whose nodes failed to join, were too small or did not run the work.")
+        str,
+        Option(
+            help="Allow a machine type again after its nodes failed to join, were too small or did not run its work."
+        ),
     ] = "",
 ) -> None:
     """Show the autoscaler's current decision and its reason."""

@@ -127,7 +127,10 @@ def restore_cluster_from_backup(
         Option(help="Addresses that the voters use to reach each other, as NAME=ADDRESS:PORT,... Default: unchanged."),
     ] = "",
     replace_logs: Annotated[
-        bool, Option("--replace-logs", help="Move the Raft logs of stopped voters aside, although they may be newer.")
+        bool,
+        Option(
+            "--replace-logs", help="Move the Raft logs of stopped voters aside, even if they are newer than the backup."
+        ),
     ] = False,
     ca_key: CaKey = None,
     to: FirstRelease = "",
