@@ -206,7 +206,7 @@ def test_a_lease_without_an_entry_of_its_own_is_the_default():
     timing = st.Timing(lease_ms={"training": 900_000}, timeout_ms={"default": 5, "export": 7})
     assert (timing.lease_duration_ms("training"), timing.lease_duration_ms("selfplay")) == (900_000, 300_000)
     assert (timing.job_timeout_ms("export"), timing.job_timeout_ms("selfplay")) == (7, 5)
-    assert st.Timing(timeout_ms={}).timeout("selfplay") == 5_400_000
+    assert st.Timing(timeout_ms={}).job_timeout_ms("selfplay") == 5_400_000
 
 
 def test_a_config_whose_selfplay_would_stop_before_the_next_training_is_refused():
