@@ -78,6 +78,7 @@ def start_experiment_branch(
         float | None,
         Option(
             parser=parse_gpu_hours,
+            metavar="HOURS",
             help="Budget per run, in hours on the fastest machine. Default: run until cancelled.",
         ),
     ] = None,
@@ -125,7 +126,12 @@ def start_population_training(
         ),
     ],
     gpu_hours: Annotated[
-        float, Option(parser=parse_gpu_hours, help="Total budget for all members, in hours on the fastest machine.")
+        float,
+        Option(
+            parser=parse_gpu_hours,
+            metavar="HOURS",
+            help="Total budget for all members, in hours on the fastest machine.",
+        ),
     ],
     size: Annotated[int, Option(help="Number of branches in the population.", min=2, max=MAX_MEMBERS)] = 4,
     name: Annotated[str, Option(help="Name of the population.")] = "population",

@@ -85,7 +85,8 @@ def start_parameter_search(
         int, Option(help="Stop after this many generations without improvement. 0 disables the limit.", min=0)
     ] = 0,
     target: Annotated[
-        float | None, Option(parser=parse_numeric_argument, help="Stop when a candidate reaches this value.")
+        float | None,
+        Option(parser=parse_numeric_argument, metavar="NUMBER", help="Stop when a candidate reaches this value."),
     ] = None,
     confirmations: Annotated[
         int | None,
