@@ -57,6 +57,8 @@ from ringrift_cluster.security.certs import KeyPair
 
 #: How long a promotion is retried. A node on a new machine joins only after its predecessor has become suspect.
 PROMOTION_RETRY_S = 120.0
+#: How long a change waits for a leader. An election is likely if the voter that is being replaced was the leader.
+ELECTION_WAIT_S = 10.0
 
 
 @dataclass(frozen=True)
@@ -123,6 +125,16 @@ class VoterInstaller:
                 return
 
 
+def fetch_voters_after_election(client: Client) -> VoterList:
+    """Return the voters as soon as they have a leader, or without a leader after `ELECTION_WAIT_S`."""
+    deadline = time.monotonic() + ELECTION_WAIT_S
+    voters = client.voters()
+    while voters.leader_id is None and time.monotonic() < deadline:
+        time.sleep(0.5)  # An election takes about this long.
+        voters = client.voters()
+    return voters
+
+
 def find_voter_change_obstacle(voters: VoterList, old: str, new: str, known_nodes: Sequence[str]) -> str:
     """Return why `new` cannot be added in place of `old`, or an empty string. `old` is empty for an addition."""
     states = {row.node_id: row.state for row in voters.voters}
@@ -165,7 +177,7 @@ def add_or_replace_voter(
     cluster_files = require_cluster_directory(cluster, "`ringrift-node voters add` and `ringrift-node voters remove`")
     client = cluster.client
     fleet = fetch_inventory(cluster, client)
-    voters = client.voters()
+    voters = fetch_voters_after_election(client)
     (target,) = resolve_machine_arguments([new], fleet)
     runner.validate_forget_host_key_options([target], fleet)
     known_nodes = [*(view.name for view in fleet.machines), *fleet.unknown]

@@ -13,6 +13,7 @@ import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -35,7 +36,7 @@ from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.fleet.workflows import restore, restore_plan
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
 from ringrift_cluster.fleet.workflows.uninstall import describe_possible_data_loss
-from ringrift_cluster.fleet.workflows.voters import find_voter_change_obstacle
+from ringrift_cluster.fleet.workflows.voters import fetch_voters_after_election, find_voter_change_obstacle
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from ringrift_cluster.protocol.peers import PeerView
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
@@ -398,6 +399,15 @@ def test_a_voter_change_is_refused_if_it_is_invalid_or_endangers_the_quorum(
     rows = [VoterRow(name.lower(), "", "", "", "", "voter" if name.isupper() else "silent", 0, 0, 0) for name in voters]
     obstacle = find_voter_change_obstacle(VoterList(rows, 1, "a" if voters[0].isupper() else None), old, new, "abcd")
     assert bool(obstacle) != is_allowed
+
+
+@pytest.mark.parametrize(("times_s", "leader"), [((0, 1, 2), "b"), ((0, 1, 3_600), None)], ids=["elected", "timed out"])
+def test_a_voter_change_waits_for_an_election_but_not_indefinitely(
+    times_s: tuple[int, ...], leader: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ringrift_cluster.fleet.workflows.voters.time", Mock(monotonic=Mock(side_effect=times_s)))
+    responses = [VoterList([], 1, leader_id) for leader_id in (None, None, "b")]
+    assert fetch_voters_after_election(Mock(voters=Mock(side_effect=responses))).leader_id == leader
 
 
 def test_a_voter_is_not_removed_before_its_replacement_has_passed_all_checks(site: Site) -> None:
