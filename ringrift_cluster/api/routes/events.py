@@ -260,7 +260,10 @@ async def stream_encoded_events(
         if selected_events:
             last_sent_s = now
             yield b"".join(map(encode, selected_events))
-        if left <= 0 or services.process.closing():
+        if left <= 0:
+            return
+        # A client takes the end of a plain listing as proof that it is complete, so only a waiting stream ends early.
+        if length_s and services.process.closing():
             return
         if len(event_page.events) < PAGE:
             if now >= deadline or (selected_events and not follow):

@@ -15,6 +15,7 @@ import pytest
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.api.limits import ApiLimits
+from ringrift_cluster.api.routes.events import PAGE
 from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
@@ -235,6 +236,16 @@ async def test_streams_end_when_the_node_leaves(client: httpx.AsyncClient, servi
     services.process.closing = lambda: True
     async with asyncio.timeout(5):
         assert (await following).status_code == 200
+
+
+async def test_a_listing_of_several_pages_is_complete_when_the_node_leaves(
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica
+) -> None:
+    add(replica, *(f"w{number}" for number in range(PAGE + 1)))
+    events = lines(await client.get("/events"))
+    assert len(events) > PAGE
+    services.process.closing = lambda: True
+    assert lines(await client.get("/events")) == events
 
 
 async def test_a_replica_that_stopped_is_a_problem_and_no_empty_stream(
