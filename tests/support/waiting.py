@@ -13,7 +13,7 @@ import httpx
 T = TypeVar("T")
 
 #: A multiplier for the timeouts of tests with real processes, for slow or busy machines.
-TIMEOUT_SCALE = float(os.environ.get("RINGRIFT_TEST_PATIENCE", "1"))
+TIMEOUT_SCALE = float(os.environ.get("RINGRIFT_TEST_TIMEOUT_SCALE", "1"))
 
 
 def wait_until(
