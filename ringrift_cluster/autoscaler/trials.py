@@ -141,7 +141,7 @@ class _RentedMachineAssessor:
         if not (ends_unused or is_overdue or (not self.has_worked and self._has_ready_timeout_passed())):
             return None
         failed_jobs = self._list_recent_failed_jobs()
-        failing_programs = self._select_programs_still_needed(failed_jobs)
+        failing_programs = self._select_programs_with_open_work(failed_jobs)
         if failing_programs:
             failing_ms = self._state.now_ms - min(job.granted_at_ms for job in failed_jobs)
             # A job that has just started gets the time to prove itself.
@@ -220,7 +220,7 @@ class _RentedMachineAssessor:
             return []
         return failed_jobs
 
-    def _select_programs_still_needed(self, jobs: Sequence[Job]) -> set[JobProgramIdentity]:
+    def _select_programs_with_open_work(self, jobs: Sequence[Job]) -> set[JobProgramIdentity]:
         """Return the programs of those jobs whose item is unfinished, or for which other items are waiting."""
         state = self._state
         waiting_programs = {demand.program for demand in self._demands}

@@ -135,7 +135,7 @@ class NodeMaintenanceHandler(NodeInstallation):
         return {"responding": find_responding_voters(addresses)}
 
     def read_root_token(self, files: Mapping[str, bytes]) -> dict[str, Any]:
-        """Return the node's root token, or an empty string."""
+        """Return the node's root token under the key `token`. The value is empty if the node has no root token."""
         return {"token": read_optional_text(path) if (path := self._get_path_from_setting("auth_token_file")) else ""}
 
     def start_node(self, files: Mapping[str, bytes]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ringrift_cluster.controllers.experiments.branch_results import JointEloRatings
-from statemachine.evaluation.elo import PINNED, best_ranking_per_model, compute_rankings
+from statemachine.evaluation.elo import PINNED, compute_rankings, select_most_reliable_rankings
 from statemachine.query_results import Ranking
 from statemachine.tallies import ConfigResults
 
@@ -60,7 +60,7 @@ class RatingCache:
 
 def _fit_ratings(table: ConfigResults, pinned: Mapping[str, float]) -> RatingFit:
     all_rankings, model_records = compute_rankings(table, pinned), table.models
-    models = [ranking for ranking in best_ranking_per_model(all_rankings) if ranking.model in model_records]
+    models = [ranking for ranking in select_most_reliable_rankings(all_rankings) if ranking.model in model_records]
     models.sort(key=lambda ranking: (ranking.generation, model_records[ranking.model].created_at_ms))
     champions = [ranking for ranking in models if model_records[ranking.model].promoted_at_ms]
     champions.sort(

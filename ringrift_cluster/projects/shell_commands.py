@@ -247,7 +247,7 @@ def _find_venv_directory_argument(arguments: str) -> str:
     """Return the directory among the arguments of a command that creates a virtual environment."""
     try:
         words = iter(shlex.split(arguments))
-    except ValueError:  # The command is itself inside a quotation.
+    except ValueError:  # The quotes are unbalanced, because the command is part of a quoted string.
         words = iter(re.sub("['\"]", "", arguments).split())
     for word in words:
         if word in _OPTIONS_WITH_VALUE:

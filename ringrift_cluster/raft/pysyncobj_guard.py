@@ -45,7 +45,7 @@ MAX_TERM_JUMP = 2**24
 
 
 @dataclass(slots=True)
-class ReplicationState:
+class SupplementalRaftState:
     """The message and replication state that a voter tracks in addition to pysyncobj's own state."""
 
     #: Outgoing messages that are waiting for the next disk sync.

@@ -153,7 +153,7 @@ class Voter:
         self.raft.applied = max(self.raft.applied, index)
         self.raft.commit = min(max(self.raft.commit, index), self.journal.last_index)
         self.journal.committed = self.raft.commit
-        self.replication = pysyncobj_guard.ReplicationState()
+        self.replication = pysyncobj_guard.SupplementalRaftState()
         self.election = prevote.PreVoteState()
         self.transfer = leadership_transfer.LeadershipTransfer()
         self.changes = membership_change.MembershipChangeState()

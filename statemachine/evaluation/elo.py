@@ -171,7 +171,7 @@ def get_recorded_champion_rating(state: State, key: str) -> int | None:
 
 def fit_rating_anchored_to_baseline(model: str, table: ConfigResults) -> int | None:
     """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
-    ranked = best_ranking_per_model(compute_rankings(replace(table, config="")))
+    ranked = select_most_reliable_rankings(compute_rankings(replace(table, config="")))
     return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
@@ -466,7 +466,7 @@ def _parse_model_digest(participant: str) -> str:
     return "" if participant.endswith(f"@{HEURISTIC}") else participant_model_digest(participant)
 
 
-def best_ranking_per_model(ranks: Iterable[Ranking]) -> list[Ranking]:
+def select_most_reliable_rankings(ranks: Iterable[Ranking]) -> list[Ranking]:
     """Return one ranking per model, preferring anchored rankings and then the ranking with the most games.
 
     A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
@@ -477,5 +477,5 @@ def best_ranking_per_model(ranks: Iterable[Ranking]) -> list[Ranking]:
 
 
 def find_champion_ranking(ranks: Iterable[Ranking]) -> Ranking | None:
-    """Return the champion's ranking as chosen by `best_ranking_per_model`, or None."""
-    return next((row for row in best_ranking_per_model(ranks) if row.status == ModelStatus.CHAMPION), None)
+    """Return the champion's ranking as chosen by `select_most_reliable_rankings`, or None."""
+    return next((row for row in select_most_reliable_rankings(ranks) if row.status == ModelStatus.CHAMPION), None)

@@ -226,7 +226,7 @@ async def undo_branch_takeover(call: CurrentCall, body: Body[BranchChange]) -> B
     return await _commit_branch_takeover_or_undo(call, body, TakeBackBranch)
 
 
-def _resolve_single_branch_run(state: State, body: BranchChange) -> str:
+def _resolve_takeover_run_name(state: State, body: BranchChange) -> str:
     """Return the name of the run that a take-over or take-back request refers to.
 
     For a population, this is the member that was taken over or, if there is none, the strongest member. Otherwise, it
@@ -248,7 +248,7 @@ def _resolve_single_branch_run(state: State, body: BranchChange) -> str:
 async def _commit_branch_takeover_or_undo(
     call: RequestContext, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]
 ) -> BranchMoved:
-    key = await read_state(call, lambda state: _resolve_single_branch_run(state, body), LINEARIZABLE_VIEW)
+    key = await read_state(call, lambda state: _resolve_takeover_run_name(state, body), LINEARIZABLE_VIEW)
     outcome = await commit_command(call, command_type(key, body.reason, call.caller.name))
     # A repeated request changes nothing, so its result may omit these fields.
     result, champion = outcome.result, outcome.result.get("champion", "")

@@ -15,7 +15,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.bill import JobCharge, compute_job_charge, compute_node_bill
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
-from statemachine.evaluation.elo import best_ranking_per_model, get_config_match_results
+from statemachine.evaluation.elo import get_config_match_results, select_most_reliable_rankings
 from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.models import Cost
 from statemachine.state import State
@@ -128,7 +128,7 @@ async def _compute_elo_gains(call: RequestContext, since_ms: int) -> dict[str, f
     for results in await read_state_per_key(
         call, lambda state: sorted(state.index.champions), get_config_match_results
     ):
-        rankings = best_ranking_per_model(await call.services.ratings.get_rankings(results))
+        rankings = select_most_reliable_rankings(await call.services.ratings.get_rankings(results))
         ratings = {row.model: row.elo for row in rankings if row.anchored}
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
         earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]

@@ -27,7 +27,6 @@ from statemachine.evaluation.elo import (
     UNANCHORED_ELO,
     VIRTUAL_DRAWS,
     ConfigResults,
-    best_ranking_per_model,
     choose_most_informative_pair,
     compute_rankings,
     describe_if_target_elo_reached,
@@ -35,6 +34,7 @@ from statemachine.evaluation.elo import (
     expected_score,
     find_champion_ranking,
     get_config_match_results,
+    select_most_reliable_rankings,
 )
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
@@ -461,7 +461,7 @@ def test_a_model_is_ranked_by_its_most_played_mode():
 
     usual, rare = row(f"{'a' * 64}@policy-only", 90), row(f"{'a' * 64}@gumbel-mcts", 10)
     other = row(f"{'b' * 64}@policy-only", 50, "former")
-    assert best_ranking_per_model([usual, rare, other, row("random", 999, "")]) == [usual, other]
+    assert select_most_reliable_rankings([usual, rare, other, row("random", 999, "")]) == [usual, other]
     assert find_champion_ranking([rare, usual, other]) is usual
     assert find_champion_ranking([other]) is None
 
@@ -473,7 +473,7 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
         (weights, "", "baseline"),
         ("heuristic", "", "baseline"),
     ]
-    assert best_ranking_per_model(ranks) == []
+    assert select_most_reliable_rankings(ranks) == []
 
 
 def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
