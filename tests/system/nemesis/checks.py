@@ -11,7 +11,7 @@ from typing import Any
 from tests.system.nemesis.clients import GAMES
 from tests.system.nemesis.history import History, Op, Outcome
 from tests.system.nemesis.linearizability import check
-from tests.system.nemesis.models import QueueModel, RegisterModel
+from tests.system.nemesis.models import QueueModel, RegisterModel, add_unanswered_renewals
 
 Row = dict[str, Any]
 Tables = dict[str, dict[str, Row]]
@@ -21,7 +21,7 @@ def linearizable(history: History, tables: Tables, lease_s: float) -> Iterator[s
     """Check each key separately, and yield a message for each key that fails the linearizability check."""
     queue, register = QueueModel(lease_s), RegisterModel()
     for key, ops in sorted(told_by_the_end(history, tables).items()):
-        verdict = check(ops, queue) if key.startswith("queue/") else check(ops, register)
+        verdict = check(add_unanswered_renewals(ops), queue) if key.startswith("queue/") else check(ops, register)
         if not verdict.ok:
             yield f"{key}: {verdict.reason}"
 

@@ -137,6 +137,16 @@ class QueueModel:
         return item.phase in LIVE and latest - item.renewed_at >= self._lease_s
 
 
+def add_unanswered_renewals(ops: list[Op]) -> list[Op]:
+    """Return the operations, with a separate one for the unanswered attempts of each renewal that was refused.
+
+    A renewal has no request ID, so an early attempt can succeed although the last attempt finds that the job is over.
+    """
+    renewals = [op for op in ops if op.kind == "renew" and op.unsure and op.output.get("over")]
+    attempts = [Op(op.number, op.client, op.key, op.kind, op.args, op.invoked_at) for op in renewals]
+    return ops + attempts
+
+
 def _get(state: Queue, op: Op) -> Item | None:
     return next((item for item in state if item.name == op.args["work"]), None)
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as s
 
 from tests.system.nemesis.history import Op, Outcome
 from tests.system.nemesis.linearizability import Model, check
-from tests.system.nemesis.models import QueueModel, RegisterModel
+from tests.system.nemesis.models import QueueModel, RegisterModel, add_unanswered_renewals
 
 LEASE_S = 4.0
 QUEUE = QueueModel(LEASE_S)
@@ -262,3 +262,16 @@ def test_register_verdict_matches_brute_force(ops: list[Op]) -> None:
 def test_queue_verdict_matches_brute_force(ops: list[Op]) -> None:
     ops = [add("x", 0, 1), *ops]
     assert check(ops, QUEUE).ok == brute(ops, QUEUE)
+
+
+@pytest.mark.parametrize("unanswered_attempts", [0, 1])
+def test_only_an_unanswered_attempt_of_a_refused_renewal_can_start_a_job(unanswered_attempts: int) -> None:
+    job = {"work": "a", "job": 1, "fence": 1}
+    ops = [
+        add("a", 0.0, 0.1),
+        claim("a", 1, 1, 0.2, 0.3),
+        op("renew", job, {"over": True}, 0.4, 1.0, unanswered_attempts),
+        op("read", {"work": "a"}, {"status": "running", "grants": 1, "fence": 1}, 0.5, 0.6),
+        op("complete", job, {"published": True, "repeat": False}, 0.7, 0.8),
+    ]
+    assert check(add_unanswered_renewals(ops), QUEUE).ok == bool(unanswered_attempts)
