@@ -40,7 +40,7 @@ def wait_until(
         else:
             if result:
                 return result
-        time.sleep(interval_s or min(0.05 + waited_s / 20, 0.25))
+        time.sleep(interval_s or min(0.05 + waited_s / 20, 0.25))  # Long waits poll less often, to save CPU.
     raise AssertionError(f"waited {timeout_s:g} s for {description}; last seen: {last_result!r}")
 
 

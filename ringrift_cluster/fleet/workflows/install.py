@@ -101,4 +101,4 @@ def _update_inventory_with_retries(client: Client, changes: list[MachineChange])
             change, reason = refusals[0]
             raise OperationAbortedError(f"{change.name} is ready, but could not be added to the inventory: {reason}")
         changes = [change for change, _ in refusals]
-        time.sleep(0.2)
+        time.sleep(0.2)  # Give the leader time to raise the level before the next attempt.

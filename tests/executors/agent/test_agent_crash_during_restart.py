@@ -91,7 +91,7 @@ import os, sys, time
 if not os.listdir("checkpoint"):
     open("checkpoint/begun", "w").close()
     print("up", flush=True)
-    while not os.path.exists("go"): time.sleep(0.02)
+    while not os.path.exists("go"): time.sleep(0.02)  # The test creates this file to end the job.
     sys.exit("CUDA error: nobody saw it")
 """
 

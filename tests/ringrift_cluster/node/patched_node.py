@@ -16,7 +16,7 @@ from tests.support import preloaded
 
 
 def hang_on_disk() -> None:
-    Agent._close_resources = lambda self: time.sleep(600)
+    Agent._close_resources = lambda self: time.sleep(600)  # Simulates a disk that never responds.
 
 
 def hang_in_leadership() -> None:
