@@ -209,3 +209,11 @@ EARLIER_CLUSTER_IDS = 5
 LATE_TAKEOVER_UNDO = 5
 #: `rentals.types` is replicated. Below this level, the records last until the leader or `autoscaling` changes.
 MACHINE_TYPE_RECORDS = 5
+#: A match records its crashes, time losses and openings, and games that repeat earlier games are not counted.
+MATCH_DETAILS = 5
+#: Nodes fill in the placeholder {opening_seed}.
+OPENING_SEEDS = 5
+#: A gating match or A/B test tracks its failing nodes, excludes deviating nodes, and can postpone its verdict.
+NODE_REVIEWS = 5
+#: Voiding games withdraws a verdict that they supported.
+VERDICT_WITHDRAWAL = 5

@@ -21,9 +21,11 @@ import statemachine.artifacts.removals
 import statemachine.evaluation.gauntlets
 import statemachine.evaluation.matches
 import statemachine.evaluation.plans
+import statemachine.evaluation.withdrawals
 import statemachine.experiments.branches
 import statemachine.experiments.populations
 import statemachine.experiments.searches
+import statemachine.jobs.exclusions
 import statemachine.jobs.results
 import statemachine.models.registry
 import statemachine.models.reproductions

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from itertools import zip_longest
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from statemachine.schema.matches import PairStanding
+from statemachine.schema.matches import Faults, Match, PairStanding
 from statemachine.schema.models import Model
 from statemachine.types import MatchResult, Tally
 
@@ -21,6 +21,31 @@ class ConfigResults(Struct, frozen=True):
     models: dict[str, Model]
     #: For each pair key, the games that led to the promotion of one of the two players.
     promoting: dict[str, MatchResult] = {}
+
+
+class NodeResults(Struct, frozen=True, gc=False):
+    """The totals of the matches that one node played between two players of a test or tournament."""
+
+    #: The games that count.
+    tally: tuple[Tally, ...] = ()
+    histogram: tuple[int, ...] = ()
+    #: The crashes and time losses in the games that count.
+    faults: Faults = Faults()
+    #: The number of voided games, and the crashes and time losses in them.
+    voided_games: int = 0
+    voided_faults: Faults = Faults()
+    #: Whether the evaluation program reports crashes or time losses at all.
+    reports_faults: bool = False
+
+    def swap_players(self) -> NodeResults:
+        """Return the same results from the other player's point of view."""
+        return replace(
+            self,
+            tally=_swap_tally_sides(self.tally),
+            histogram=self.histogram[::-1],
+            faults=swap_fault_sides(self.faults),
+            voided_faults=swap_fault_sides(self.voided_faults),
+        )
 
 
 def total_games(tally: Iterable[Tally]) -> int:
@@ -53,11 +78,58 @@ def is_missing_loss_count(counts: Mapping[str, int]) -> bool:
 
 def swap_player_sides(result: MatchResult) -> MatchResult:
     """Return the same result from the other player's point of view."""
-    tally = tuple(
-        Tally(seats_a=t.seats_b, seats_b=t.seats_a, wins_a=t.wins_b, wins_b=t.wins_a, draws=t.draws)
-        for t in result.tally
+    return MatchResult(a=result.b, b=result.a, tally=_swap_tally_sides(result.tally), histogram=result.histogram[::-1])
+
+
+def _swap_tally_sides(tally: tuple[Tally, ...]) -> tuple[Tally, ...]:
+    return tuple(
+        Tally(seats_a=t.seats_b, seats_b=t.seats_a, wins_a=t.wins_b, wins_b=t.wins_a, draws=t.draws) for t in tally
     )
-    return MatchResult(a=result.b, b=result.a, tally=tally, histogram=result.histogram[::-1])
+
+
+def swap_fault_sides(faults: Faults) -> Faults:
+    return Faults(faults.crashes_b, faults.crashes_a, faults.time_losses_b, faults.time_losses_a)
+
+
+def sum_faults(old: Faults, more: Faults, sign: int = 1) -> Faults:
+    """Add crashes and time losses, or subtract them if `sign` is -1."""
+    return Faults(*(count + sign * change for count, change in zip(astuple(old), astuple(more), strict=True)))
+
+
+def sum_node_results(nodes: Iterable[NodeResults]) -> NodeResults:
+    """Return the totals of several nodes."""
+    total = NodeResults()
+    for node in nodes:
+        total = NodeResults(
+            sum_tallies(total.tally, node.tally, 1),
+            sum_histograms(total.histogram, node.histogram, 1),
+            sum_faults(total.faults, node.faults),
+            total.voided_games + node.voided_games,
+            sum_faults(total.voided_faults, node.voided_faults),
+            total.reports_faults or node.reports_faults,
+        )
+    return total
+
+
+def add_match_to_node_results(results: NodeResults, match: Match, sign: int) -> NodeResults:
+    """Add a match to a node's results, or subtract it if `sign` is -1. The players are in the order of their names."""
+    result, faults = match.result, match.faults or Faults()
+    if result.a > result.b:
+        result, faults = swap_player_sides(result), swap_fault_sides(faults)
+    results = replace(results, reports_faults=results.reports_faults or bool(match.faults))
+    if match.voided:
+        voided_games = results.voided_games + sign * total_games(result.tally)
+        return replace(
+            results, voided_games=voided_games, voided_faults=sum_faults(results.voided_faults, faults, sign)
+        )
+    histogram = sum_histograms(results.histogram, result.histogram, sign)
+    return replace(
+        results,
+        tally=sum_tallies(results.tally, result.tally, sign),
+        # Drop an all-zero histogram, because a replica that loaded a snapshot cannot know that there was one.
+        histogram=histogram if any(histogram) else (),
+        faults=sum_faults(results.faults, faults, sign),
+    )
 
 
 def sum_tallies(old: tuple[Tally, ...], more: tuple[Tally, ...], sign: int) -> tuple[Tally, ...]:
@@ -80,7 +152,7 @@ def sum_histograms(old: tuple[int, ...], more: tuple[int, ...], sign: int) -> tu
     return tuple(count + sign * change for count, change in zip_longest(old, more, fillvalue=0))
 
 
-def score_histogram(row: MatchResult | PairStanding) -> tuple[int, ...]:
+def score_histogram(row: MatchResult | PairStanding | NodeResults) -> tuple[int, ...]:
     """Return the histogram of player a's points per group, or (losses, draws, wins) if not all games are in groups."""
     bins = row.histogram
     if sum(bins) * (len(bins) - 1) == 2 * total_games(row.tally):

@@ -95,6 +95,23 @@ class Format(StrEnum):
     FIXED = "fixed"
 
 
+#: The A/B test formats, which have exactly two players.
+AB_TEST_FORMATS = frozenset({Format.SEQUENTIAL, Format.FIXED})
+
+
+class HoldKind(StrEnum):
+    """Why a test waits for games from other nodes before it accepts a verdict."""
+
+    #: One node has played all games.
+    SINGLE_NODE = "single_node"
+    #: The verdict depends on a node whose results are unusual, but not unusual enough to exclude it.
+    SUSPECT_NODE = "suspect_node"
+    #: Two nodes disagree, and no third node shows which of them is right.
+    CONFLICTING_NODES = "conflicting_nodes"
+    #: A player crashes or loses on time in most games on the nodes that have played so far.
+    FAILING_PLAYER = "failing_player"
+
+
 class Value(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     """Base of the small values that commands and rows share."""
 

@@ -24,7 +24,7 @@ from executors.jobs.environment import build_job_environment
 from executors.jobs.input_files import STATE_DIR
 from executors.process.shim_client import ShimJobSpec
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS
 from statemachine.schema.jobs import Job
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.templates import OutputRule, Template
@@ -38,12 +38,12 @@ BUILT_IN = (
 LAUNCHER = ("nodes", "rank", "gpu_count", "nproc", "master_addr", "master_port")
 #: The rendezvous ports of single-node jobs. They lie below the range from which Linux assigns outgoing ports.
 SINGLE_NODE_PORTS = range(20_000, 30_000)
-FIRST_OPENING, MACHINE_SPEED = "first_opening", "machine_speed"
+FIRST_OPENING, OPENING_SEED, MACHINE_SPEED = "first_opening", "opening_seed", "machine_speed"
 #: The built directories of the two players' code versions. Without a code version, they are the job's `{tree}`.
 PLAYER_TREES = ("tree_a", "tree_b")
 #: The values of evaluation placeholders that neither the work item nor the template sets.
-FALLBACKS = {"options_a": "{}", "options_b": "{}"}
-#: The placeholders that only releases that support `AUTOMATIC_PLACEHOLDERS` fill in by themselves.
+FALLBACKS = {"options_a": "{}", "options_b": "{}", OPENING_SEED: "0"}
+#: The placeholders that only later releases fill in by themselves. See `get_feature_level_of_placeholder`.
 LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED})
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
@@ -179,9 +179,13 @@ def find_placeholders_without_value(template: Template, work: AddWork, inputs: C
 
 def find_placeholders_old_nodes_cannot_fill(template: Template, provided: Collection[str], level: int) -> list[str]:
     """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
-    if level >= AUTOMATIC_PLACEHOLDERS:
-        return []
-    return sorted((find_single_and_list_placeholders(template)[0] & LATER).difference(provided, template.defaults))
+    automatic = (find_single_and_list_placeholders(template)[0] & LATER).difference(provided, template.defaults)
+    return sorted(name for name in automatic if level < get_feature_level_of_placeholder(name))
+
+
+def get_feature_level_of_placeholder(name: str) -> int:
+    """Return the feature level from which every node fills in a placeholder of `LATER`."""
+    return OPENING_SEEDS if name == OPENING_SEED else AUTOMATIC_PLACEHOLDERS
 
 
 def _list_template_placeholders(template: Template) -> tuple[str, ...]:

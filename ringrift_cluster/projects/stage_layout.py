@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from executors.jobs import stage_inputs, templates
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS
+from statemachine.feature_levels import GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.settings.templates import Template
 
 Tables = Mapping[str, Mapping[str, Any]]
@@ -124,7 +124,7 @@ def iter_unsupported_placeholder_warnings(
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
         yield (
             f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "
-            f"{AUTOMATIC_PLACEHOLDERS}; upgrade all nodes first"
+            f"{max(map(templates.get_feature_level_of_placeholder, later))}; upgrade all nodes first"
         )
 
 

@@ -61,6 +61,8 @@ KINDS: Mapping[str, str] = {
     "PlanStarted": "A tournament or an A/B test started.",
     "MatchForfeited": "A player forfeited a tournament match that could not be played.",
     "PlanEnded": "A tournament or an A/B test ended.",
+    "NodeExcluded": "A node's results deviated, so it was excluded from a test and its games in that test were voided.",
+    "VerdictWithdrawn": "The verdict of a test was withdrawn, because games that supported it were voided.",
     "SearchStarted": "A parameter search started.",
     "SearchGenerationBegun": "A parameter search started its next generation.",
     "SearchEnded": "A parameter search ended.",

@@ -35,6 +35,7 @@ from statemachine.commands import (  # noqa: F401
     peers,
     plans,
     populations,
+    reviews,
     searches,
     tokens,
     work,

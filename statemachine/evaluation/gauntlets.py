@@ -66,7 +66,7 @@ def start_gauntlet(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
 def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool:
     """Add a match to its gauntlet, or subtract it if `sign` is -1. Return whether the gauntlet was updated.
 
-    Games that finish after the verdict count only toward ratings. Voiding games does not change an existing verdict.
+    Games that finish after the verdict count only toward ratings. For voided games, see `withdrawals`.
     """
     gauntlet = txn.gauntlets.get(name)
     # Update finished gauntlets too, because ratings need to know how many valid games promoted a model.

@@ -13,7 +13,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import HEURISTIC_PLAYERS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC, Artifact
-from statemachine.schema.matches import InPlan, Match, PairStanding, pair_key
+from statemachine.schema.matches import Faults, InPlan, Match, Openings, PairStanding, pair_key
 from statemachine.state import Txn
 from statemachine.tallies import add_match_to_standing, total_games, wins_draws_losses
 from statemachine.transitions import handles
@@ -34,8 +34,14 @@ def add_match(
     peer: str,
     gauntlet: str = "",
     counted: InPlan | UnsetType = UNSET,
+    faults: Faults | UnsetType = UNSET,
+    openings: Openings | UnsetType = UNSET,
+    void_reason: str = "",
 ) -> dict[str, object]:
-    """Record a match. Repeating an identical result is idempotent; a different result for the same ID is refused."""
+    """Record a match. Repeating an identical result is idempotent; a different result for the same ID is refused.
+
+    A match with a `void_reason` is void from the start.
+    """
     existing = txn.matches.get(match)
     if existing is not None:
         if existing.result == result and existing.config == txn.state.index.root_config(config):
@@ -43,8 +49,11 @@ def add_match(
         raise Refused(Code.CONFLICT, f"match {match!r} is already recorded with different results; void it first")
     validate_match_result(txn, config, result)
     game = txn.state.index.root_config(config)
-    txn.matches.put(match, Match(match, game, result, txn.now_ms, peer, gauntlet, counted=counted))
-    _update_head_to_head_totals(txn, game, result, 1)
+    txn.matches.put(
+        match, Match(match, game, result, txn.now_ms, peer, gauntlet, void_reason, counted, faults, openings)
+    )
+    if not void_reason:
+        _update_head_to_head_totals(txn, game, result, 1)
     return {"match": match}
 
 

@@ -23,6 +23,7 @@ from statemachine.commands.plans import (
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import matches
+from statemachine.evaluation.match_details import find_reason_to_set_match_aside
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.feature_levels import EXACT_LLR
 from statemachine.schema.matches import InPlan
@@ -30,10 +31,8 @@ from statemachine.schema.plans import ForfeitedMatch, Plan, PlanStatus
 from statemachine.state import Txn
 from statemachine.tallies import total_games
 from statemachine.transitions import handles
-from statemachine.types import Format, MatchResult
+from statemachine.types import AB_TEST_FORMATS, Format, MatchResult
 
-#: The A/B test formats, which have exactly two players.
-AB_TEST_FORMATS = frozenset({Format.SEQUENTIAL, Format.FIXED})
 #: The evaluation parameter that identifies the match within a plan.
 MEETING = "meeting"
 FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
@@ -118,6 +117,9 @@ def _validate_result_and_check_match_is_open(txn: Txn, plan: Plan, meeting: str,
             f"match {meeting} of plan {spec.plan!r} has a game group size of {len(existing.histogram) // 2}, "
             f"but this result has a group size of {len(result.histogram) // 2}",
         )
+    if plan.review and plan.review.hold is not None:
+        # The games that confirm a verdict count even beyond the test's game limit.
+        return True
     return not PlanScoreboard(plan, standings).compute_match_state(meeting, 0, a, b).over
 
 
@@ -145,7 +147,10 @@ def record_externally_played_games(txn: Txn, cmd: RecordPlanGames) -> dict[str, 
         if not _validate_result_and_check_match_is_open(txn, plan, cmd.meeting, cmd.result):
             raise Refused(Code.ILLEGAL_TRANSITION, f"match {cmd.meeting} of plan {cmd.plan!r} has already finished")
     in_plan = InPlan(cmd.plan, cmd.meeting)
-    return matches.add_match(txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan)
+    void_reason = find_reason_to_set_match_aside(txn.state, cmd.plan, cmd.peer)
+    return matches.add_match(
+        txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan, void_reason=void_reason
+    )
 
 
 @handles(ForfeitMatch)

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 from statemachine.evaluation import brackets, rounds
 from statemachine.evaluation.abtests import build_first_player_score_sample, decide_ab_test
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, PlanState, Results
-from statemachine.evaluation.plans import AB_TEST_FORMATS
 from statemachine.schema.plans import Plan
 from statemachine.state import State
-from statemachine.types import Format
+from statemachine.types import AB_TEST_FORMATS, Format
 
 #: Name of the single match in an A/B test.
 TEST = "test"

@@ -5,7 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine.schema.matches import Match, PairStanding
-from statemachine.tallies import add_match_to_standing, score_histogram, sum_histograms, swap_player_sides
+from statemachine.tallies import (
+    NodeResults,
+    add_match_to_node_results,
+    add_match_to_standing,
+    score_histogram,
+    sum_histograms,
+    swap_player_sides,
+)
 
 #: The ID prefix of audit work items and matches, and the prefix of their void reason. An audit match is void because it
 #: only verifies another match.
@@ -26,6 +33,10 @@ class MatchIndexes:
         self.audits: dict[str, str] = {}
         #: The matches of each plan and gauntlet by match ID, oldest first, including voided matches.
         self.test_matches: dict[str, dict[str, Match]] = {}
+        #: The totals of each plan and gauntlet, keyed by the node and the two player names in sorted order.
+        self.test_results_by_node: dict[str, dict[tuple[str, str, str], NodeResults]] = {}
+        #: For each test, the position in its book after the last opening that any of its matches was assigned.
+        self.opening_stops: dict[str, int] = {}
 
     def _index_match(self, key: str, old: Match | None, new: Match) -> bool:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
@@ -34,6 +45,7 @@ class MatchIndexes:
         test_id = in_plan.plan if in_plan else new.gauntlet
         if test_id:
             self.test_matches.setdefault(test_id, {})[key] = new
+            self._index_match_of_test(test_id, old, new)
         if not in_plan or (old is None and new.voided):
             return False
         a, b = sorted((new.result.a, new.result.b))
@@ -48,6 +60,16 @@ class MatchIndexes:
             if not standings:
                 del self.meetings[in_plan.plan]
         return False
+
+    def _index_match_of_test(self, test_id: str, old: Match | None, new: Match) -> None:
+        by_node = self.test_results_by_node.setdefault(test_id, {})
+        a, b = sorted((new.result.a, new.result.b))
+        results = by_node.get((new.peer, a, b)) or NodeResults()
+        if old is not None:
+            results = add_match_to_node_results(results, old, -1)
+        by_node[new.peer, a, b] = add_match_to_node_results(results, new, 1)
+        if new.openings:
+            self.opening_stops[test_id] = max(self.opening_stops.get(test_id, 0), new.openings.stop)
 
     def _index_match_results_by_node(self, key: str, old: Match | None, new: Match) -> None:
         if old is None and key.startswith(AUDIT) and new.voided.startswith(AUDIT_OF):

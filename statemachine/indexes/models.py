@@ -40,6 +40,8 @@ class ModelIndexes:
         self.open_tests: dict[str, dict[str, None]] = {}
         #: All gauntlets of each candidate model.
         self.tests: dict[str, dict[str, None]] = {}
+        #: The finished gauntlets whose verdicts must be checked again, because games were voided.
+        self.gauntlets_to_recheck: set[str] = set()
         #: Branches by parent config, including finished branches.
         self.branches: dict[str, dict[str, Branch]] = {}
         #: The parent config of each branch.
@@ -96,6 +98,10 @@ class ModelIndexes:
         self.rated.pop(self.root_config(config), None)
         if old is None:
             add_or_remove_group_member(self.tests, new.spec.candidate, key, 1)
+        if new.review and new.review.needs_recheck:
+            self.gauntlets_to_recheck.add(key)
+        else:
+            self.gauntlets_to_recheck.discard(key)
         was_open = old is not None and old.status in _OPEN_TEST
         is_open = new.status in _OPEN_TEST
         if was_open != is_open:

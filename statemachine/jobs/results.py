@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine import stored_texts
@@ -11,22 +12,25 @@ from statemachine.commands.jobs import (
 )
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
 from statemachine.errors import Code, Refused
-from statemachine.evaluation import gauntlets, matches, plans
+from statemachine.evaluation import gauntlets, match_details, matches, plans, reviews, withdrawals
 from statemachine.experiments import searches
 from statemachine.feature_levels import (
     ARTIFACT_REMOVAL,
     GAME_DEDUPLICATION,
     GAME_RECORDS,
     MATCH_AUDITS,
+    MATCH_DETAILS,
     UNRATED_EVALUATIONS,
 )
 from statemachine.indexes.matches import AUDIT, AUDIT_OF
 from statemachine.schema.artifacts import RECORDS
-from statemachine.schema.matches import Match
+from statemachine.schema.jobs import Job
+from statemachine.schema.matches import Faults, Match, Openings
 from statemachine.schema.work import Work
 from statemachine.state import Txn
 from statemachine.tallies import total_games
 from statemachine.transitions import handles
+from statemachine.types import MatchResult
 from statemachine.work import chains
 
 #: The parameter of an audit evaluation that identifies the match it replays.
@@ -61,17 +65,10 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         # Search candidates are not rated, because the player's parameters differ in every evaluation.
         return
     if cmd.match is not None:
-        job = txn.jobs.require(cmd.job)
-        in_gauntlet = bool(spec.gauntlet) and gauntlets.update_gauntlet_totals(txn, spec.gauntlet, cmd.match)
-        # The fence makes the match ID unique even if a work item ID is reused.
-        name = f"{cmd.job}@{cmd.fence}"
-        if AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.supports(MATCH_AUDITS):
-            reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
-            txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
+        is_audit = AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.supports(MATCH_AUDITS)
+        _record_match_of_job(txn, work, txn.jobs.require(cmd.job), cmd.match, is_audit=is_audit)
+        if is_audit:
             return
-        gauntlet = spec.gauntlet if in_gauntlet else ""
-        in_plan = plans.find_plan_match_for_result(txn, spec, cmd.match)
-        matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
     totals = config_totals(txn, spec.config)
     if spec.work_type == "selfplay":
         if duplicate_games := _count_duplicate_games(txn, spec.config, cmd):
@@ -94,6 +91,43 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         assert cmd.match is not None
         totals = replace(totals, evaluation_games=totals.evaluation_games + total_games(cmd.match.tally))
     txn.totals.put(spec.config, totals)
+
+
+def match_id_of_job(job: Job) -> str:
+    """Return the ID of a job's match. The fence makes it unique even if a work item ID is reused."""
+    return f"{job.job}@{job.fence}"
+
+
+def _record_match_of_job(txn: Txn, work: Work, job: Job, result: MatchResult, *, is_audit: bool) -> None:
+    """Record the match of a completed job, and add it to its gauntlet or plan unless its games must be set aside."""
+    spec, name = work.spec, match_id_of_job(job)
+    faults: Faults | UnsetType = UNSET
+    openings: Openings | UnsetType = UNSET
+    if txn.cluster.supports(MATCH_DETAILS):
+        faults = match_details.read_faults(spec, result, job.counts)
+        openings = match_details.read_openings(spec, job.counts)
+    void_reason = match_details.find_reason_to_set_match_aside(txn.state, spec.gauntlet, job.peer, openings)
+    if void_reason:
+        in_gauntlet = spec.gauntlet in txn.gauntlets.rows
+    else:
+        in_gauntlet = gauntlets.update_gauntlet_totals(txn, spec.gauntlet, result)
+    if is_audit:
+        reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
+        txn.matches.put(name, Match(name, spec.config, result, txn.now_ms, job.peer, voided=reason))
+        return
+    reviews.record_successful_test_job(txn, job, spec.gauntlet)
+    matches.add_match(
+        txn,
+        name,
+        spec.config,
+        result,
+        peer=job.peer,
+        gauntlet=spec.gauntlet if in_gauntlet else "",
+        counted=plans.find_plan_match_for_result(txn, spec, result),
+        faults=faults,
+        openings=openings,
+        void_reason=void_reason,
+    )
 
 
 def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
@@ -121,6 +155,7 @@ def void_match(txn: Txn, cmd: VoidMatch) -> bool:
     if match.gauntlet:
         gauntlets.update_gauntlet_totals(txn, match.gauntlet, match.result, -1)
     matches.void_and_subtract_match_from_totals(txn, match, cmd.reason)
+    withdrawals.mark_test_of_voided_match(txn, match)
     return True
 
 

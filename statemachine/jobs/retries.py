@@ -7,6 +7,7 @@ from zlib import crc32
 
 from statemachine import stored_texts
 from statemachine.accounting import spending, usage
+from statemachine.evaluation import reviews
 from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -53,6 +54,8 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
     # After an out-of-memory kill, prefer another node. Other external kills do not indicate a problem with the node.
     is_node_blameless = blameless or (is_free_kill and error_class != "oom")
     failed_on = work.failed_on if is_node_blameless else (*work.failed_on, job.peer)
+    if not is_node_blameless and work.spec.gauntlet:
+        reviews.record_failed_test_job(txn, job, work.spec.gauntlet, reason)
     limits = txn.state.limits
     txn.work.change(
         work.work, attempts=attempts_used, job="", reason=reason, error_class=error_class, failed_on=failed_on

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.feature_levels import EXACT_LLR
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS
+from statemachine.schema.reviews import Review
 from statemachine.types import Evidence, Tally, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
@@ -44,3 +45,5 @@ class Gauntlet(Struct, frozen=True, gc=False):
     evidence: Evidence | None = None
     #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
     exact_llr: Annotated[bool | UnsetType, SinceLevel(EXACT_LLR)] = UNSET
+    #: The nodes that the test avoids, and whether its verdict is postponed or withdrawn. Omitted if there is no doubt.
+    review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET

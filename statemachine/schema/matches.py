@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import MATCH_PLANS
+from statemachine.feature_levels import MATCH_DETAILS, MATCH_PLANS
 from statemachine.types import MatchResult, Tally
 from statemachine.versioned_structs import SinceLevel
 
@@ -18,6 +18,28 @@ class InPlan(Struct, frozen=True, gc=False):
     plan: str
     #: The ID of the pairing.
     meeting: str
+
+
+class Faults(Struct, frozen=True, gc=False, omit_defaults=True):
+    """The numbers of games in which each player crashed or lost on time. The fields are named like the job's counts."""
+
+    crashes_a: int = 0
+    crashes_b: int = 0
+    time_losses_a: int = 0
+    time_losses_b: int = 0
+
+
+class Openings(Struct, frozen=True, gc=False):
+    """The openings that were assigned to a match, and the book as the evaluation program described it."""
+
+    #: The position of the first opening in the test's order of the book, from 0.
+    start: int
+    #: The position after the last opening.
+    stop: int
+    #: Number of distinct openings in the book, or 0 if the program does not report it.
+    book_size: int = 0
+    #: Whether a repeated opening produces the same games.
+    deterministic: bool = False
 
 
 class Match(Struct, frozen=True, gc=False):
@@ -37,6 +59,10 @@ class Match(Struct, frozen=True, gc=False):
     voided: str = ""
     #: The tournament or A/B test that counted this match. Omitted if there is none.
     counted: Annotated[InPlan | UnsetType, SinceLevel(MATCH_PLANS)] = UNSET
+    #: The crashes and time losses of `result.a` and `result.b`. Omitted if the program reports neither.
+    faults: Annotated[Faults | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
+    #: The openings of a match in a gating match or A/B test. Omitted if the program does not use `{first_opening}`.
+    openings: Annotated[Openings | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):

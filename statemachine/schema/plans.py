@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.plans import OneSidedSprt, StartPlan
-from statemachine.feature_levels import EXACT_LLR, PLAN_OPTIONS
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, PLAN_OPTIONS
+from statemachine.schema.reviews import Review
 from statemachine.types import TextEnum
 from statemachine.versioned_structs import SinceLevel
 
@@ -46,3 +47,5 @@ class Plan(Struct, frozen=True, gc=False):
     sprt: Annotated[OneSidedSprt | UnsetType, SinceLevel(PLAN_OPTIONS)] = UNSET
     #: The options of each player that has any. Unset if no player has options.
     options: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(PLAN_OPTIONS)] = UNSET
+    #: The nodes that the test avoids, and whether its verdict is postponed or withdrawn. Omitted if there is no doubt.
+    review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET

@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     EVALUATION_ONLY_CONFIGS,
     FAIR_SHARE_SETTINGS,
     MATCH_AUDITS,
+    NODE_REVIEWS,
     RATING_GAMES,
     REGRESSION_CHECKS,
     SHOW_AND_PLAY_STAGES,
@@ -125,6 +126,9 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     #: `test` promotes a candidate that wins its gating match. `always` promotes every candidate that can play, without
     #: a gating match; a regression then raises an alert instead of causing a rollback.
     promote: Annotated[Literal["test", "always"], SinceLevel(UNGATED_PROMOTION)] = "test"
+    #: If true, the verdict of a gating match or sequential A/B test must hold without the games of any one node. If
+    #: false, this is required only for nodes with unusual results, which takes fewer games.
+    leave_one_out: Annotated[bool, SinceLevel(NODE_REVIEWS)] = False
 
 
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):

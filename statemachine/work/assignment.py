@@ -73,6 +73,8 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         if find_item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.count_live_jobs) is not None:
             continue
         spec = item.spec
+        if spec.gauntlet and _is_node_excluded_from_test(txn.state, cmd.peer, spec.gauntlet):
+            continue
         has_requirements = spec.needs is not None or spec.template
         if has_requirements and not is_worker_eligible(txn.state.resource_needs(spec), cmd.peer, peer):
             continue
@@ -85,6 +87,13 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         if len(response) >= cmd.limit:
             break
     return response
+
+
+def _is_node_excluded_from_test(state: State, node: str, test_name: str) -> bool:
+    test = state.plans.get(test_name) or state.gauntlets.get(test_name)
+    if test is None or not test.review:
+        return False
+    return any(exclusion.node == node for exclusion in test.review.excluded)
 
 
 def has_active_external_worker(state: State, work_type: str, config: str) -> bool:

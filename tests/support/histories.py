@@ -79,6 +79,7 @@ from statemachine.commands.peers import (
 )
 from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, Round, StartPopulation
+from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import (
     BeginGeneration,
     ConfirmSearch,
@@ -97,13 +98,25 @@ from statemachine.commands.tokens import (
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import build_evaluation_item_name
-from statemachine.feature_levels import SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import NODE_REVIEWS, SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
-from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Output, Scope, Take, VoterInfo
+from statemachine.types import (
+    Beat,
+    Dimension,
+    Evidence,
+    Format,
+    HoldKind,
+    Input,
+    JobProgress,
+    Output,
+    Scope,
+    Take,
+    VoterInfo,
+)
 from tests.support.gangs import gang_commands
 from tests.support.pipelines import pipeline_commands
 from tests.support.shapes import GOLDEN, write_shapes
@@ -580,12 +593,23 @@ def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
             yield RegisterOrphan2(training_state, 5, "training-state", (name,), config, origin=Origin(origin.seq))
 
 
+def _reviews(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(NODE_REVIEWS):
+        return
+    test, node = rng.choice([*state.plans, *state.gauntlets, "unknown"]), rng.choice((*PEERS, "judge"))
+    yield HoldVerdict(test, rng.choice((None, *HoldKind)), (node,), "in doubt")
+    if rng.random() < 0.3:
+        yield ExcludeNode(test, node, "its results deviate")
+    yield RecheckVerdict(test, rng.choice((0, 2)), withdraw=rng.random() < 0.5)
+
+
 #: Generators of the commands and settings of feature level 2.
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
     _orphans,
     _ratings,
+    _reviews,
     _windows,
     gang_commands,
 )

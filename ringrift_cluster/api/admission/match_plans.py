@@ -21,13 +21,12 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
-from statemachine.evaluation.plans import AB_TEST_FORMATS
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
-from statemachine.types import Format, MatchResult, Tally
+from statemachine.types import AB_TEST_FORMATS, Format, MatchResult, Tally
 
 T = TypeVar("T", Gauntlet, Plan)
 

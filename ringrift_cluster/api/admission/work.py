@@ -20,7 +20,6 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
 from statemachine.replica import Consistency
 from statemachine.state import State
 from statemachine.types import Input, Take
@@ -187,7 +186,8 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         )
     if later := templates.find_placeholders_old_nodes_cannot_fill(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
-        return f"{subject} {format_feature_level_requirement(AUTOMATIC_PLACEHOLDERS, level)}"
+        required_level = templates.get_feature_level_of_placeholder(later[0])
+        return f"{subject} {format_feature_level_requirement(required_level, level)}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)
 
 
