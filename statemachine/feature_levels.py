@@ -217,3 +217,5 @@ OPENING_SEEDS = 5
 NODE_REVIEWS = 5
 #: Voiding games withdraws a verdict that they supported.
 VERDICT_WITHDRAWAL = 5
+#: A match plan or gauntlet keeps the template, code version and parameters with which it started.
+TEST_CONDITIONS = 5

@@ -24,6 +24,7 @@ from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
+from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
@@ -136,6 +137,7 @@ class State:
         self.branches = cast(dict[str, Branch], self.tables["branches"])
         self.populations = cast(dict[str, Population], self.tables["populations"])
         self.prices = cast(dict[str, PriceHistory], self.tables["prices"])
+        self.pinned_templates = cast(dict[str, PinnedTemplate], self.tables["pinned_templates"])
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
         self.copies = SnapshotTableCopies()
@@ -185,10 +187,12 @@ class State:
         return cast(Mapping[str, S], settings)
 
     def template(self, name: str) -> Template | None:
-        return self._keyed.get(f"template/{name}")  # type: ignore[return-value]  # `cast` would double the cost
+        """Return the setting template/`name`, or the pinned template with this name."""
+        pinned = self.index.pinned_templates.get(name)
+        return pinned or self._keyed.get(f"template/{name}")  # type: ignore[return-value]  # `cast` would double the cost
 
     def templates(self) -> Mapping[str, Template]:
-        """Return all job templates by name."""
+        """Return the job templates in the settings by name."""
         return self._settings_in_group("template/", Template)
 
     def project(self, name: str) -> ProjectVersions | None:
@@ -411,6 +415,9 @@ class Txn:
         self.branches.update_indexes = self._refresh_branch_settings
         self.populations: TransactionTable[Population] = TransactionTable(self, "populations", "population")
         self.prices: TransactionTable[PriceHistory] = TransactionTable(self, "prices", "price history")
+        self.pinned_templates: TransactionTable[PinnedTemplate] = TransactionTable(
+            self, "pinned_templates", "pinned template"
+        )
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.update_indexes = self._apply_setting
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")

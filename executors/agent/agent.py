@@ -369,9 +369,8 @@ class Agent:
             )
             if (state := self._replica.live_state()) is not None:
                 self.runtime.program_failures.allow_refetch_from_new_sources(state)
-                await self.resources.run_in_disk_pool(
-                    self.runtime.program_failures.clear_resolved_failures, state.templates()
-                )
+                templates = {**state.templates(), **state.index.pinned_templates}
+                await self.resources.run_in_disk_pool(self.runtime.program_failures.clear_resolved_failures, templates)
             self.heartbeat.update_facts(reported_facts, self._build_program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
             await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)

@@ -21,9 +21,10 @@ from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from statemachine.commands import Effect
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import ReproduceModel
-from statemachine.commands.plans import StartPlan, StartPlan2
+from statemachine.commands.plans import StartPlan, StartPlan2, StartPlan3
 from statemachine.commands.searches import StartSearch, StartSearch2
 from statemachine.commands.work import AddWork, AddWork2, RetryWork
+from statemachine.evaluation.conditions import select_stage_for_players
 from statemachine.models.lineage import find_jobs_that_produced_model
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.work import Work
@@ -32,6 +33,7 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Take
 from statemachine.work import chains
+from statemachine.work.pinned_templates import get_source_template_name
 from statemachine.work.project_versions import PROJECT
 
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
@@ -70,6 +72,8 @@ def _find_admin_only_values_in_command(state: State, command: Effect) -> Iterato
         case StartPlan():
             options = command.options if isinstance(command, StartPlan2) else {}
             yield from _find_admin_only_values_in_players(state, command.config, command.plan, command.players, options)
+            if isinstance(command, StartPlan3):
+                yield from _find_admin_only_values_in_conditions(state, command)
         case StartGauntlet():
             players = (command.candidate, command.opponent, *command.baselines)
             yield from _find_admin_only_values_in_players(state, command.config, command.gauntlet, players, {})
@@ -152,11 +156,38 @@ def _find_admin_only_values_in_players(
         yield from _find_admin_only_values_in_work_item(state, item)
 
 
+def _find_admin_only_values_in_conditions(state: State, command: StartPlan3) -> Iterator[str]:
+    """Check the code version and the parameters that are given for one tournament or A/B test."""
+    overrides = command.overrides
+    if overrides.version:
+        yield from _report_if_code_version_not_selected(state, command.config, overrides.version)
+    config = state.config(command.config)
+    if config is None:
+        # This replica may lag behind the leader, which would accept the plan.
+        yield f"the conditions cannot be checked, because the config {command.config!r} has no settings"
+        return
+    stage = select_stage_for_players(config, command.players)
+    item = AddWork(command.plan, "evaluation", command.config, template=stage.template, params=overrides.params)
+    yield from _find_admin_only_values_in_work_item(state, item)
+
+
+def _find_admin_only_values_in_pinned_template(state: State, item: AddWork) -> Iterator[str]:
+    """Check that a pinned template runs the same code as the setting that it was copied from."""
+    pinned = state.pinned_templates.get(item.template)
+    if pinned is None:
+        return
+    if pinned.version:
+        yield from _report_if_code_version_not_selected(state, item.config, pinned.version)
+    if state.template(pinned.name) != state.template(pinned.source):
+        yield f"the template {pinned.name!r} is an earlier value of template/{pinned.source}"
+
+
 def _find_admin_only_values_in_work_item(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
     template = state.template(item.template)
     if item.template and template is None:
         # This replica may lag behind the leader, which would accept the item.
         raise UnknownTemplateError(item.template)
+    yield from _find_admin_only_values_in_pinned_template(state, item)
     for name, value in item.params.items():
         yield from _find_admin_only_values_in_parameter(state, item, template, name, value)
     for source in item.inputs:
@@ -226,7 +257,7 @@ def _is_value_configured_by_admin(
     return any(
         params.get(name) == value
         for kind, stage in config.stages.items()
-        if stage.template == item.template
+        if stage.template == get_source_template_name(state, item.template)
         for params in (stage.params, *schedules.get(kind, {}).values())
     )
 

@@ -27,7 +27,7 @@ from statemachine.work.eligibility import (
     find_placement_obstacle,
     find_unavailable_input_obstacle,
 )
-from statemachine.work.project_versions import version_for_new_job
+from statemachine.work.project_versions import version_for_template_name
 
 #: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
 MAX_EXAMINED_ITEMS = 200
@@ -50,7 +50,7 @@ class JobProgramIdentity(NamedTuple):
 
 
 def _get_program_for_new_job(state: State, work_type: str, template: str, config: str) -> JobProgramIdentity:
-    return JobProgramIdentity(work_type, template, version_for_new_job(state, state.template(template), config) or "")
+    return JobProgramIdentity(work_type, template, version_for_template_name(state, template, config) or "")
 
 
 class WaitingDemand(Struct, frozen=True):

@@ -9,6 +9,7 @@ from itertools import islice
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, copy_node_as_healthy
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine.alarms.current import MAX_EXPLAINED
+from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -31,7 +32,8 @@ def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
     if not state.index.lacking:
         return
     unrunnable = []
-    for name in state.templates():
+    pinned_names = [pinned.name for pinned in list_pinned_templates_in_use(state)]
+    for name in (*state.templates(), *pinned_names):
         if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
             obstacles = [

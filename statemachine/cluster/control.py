@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine.accounting import prices
-from statemachine.cluster import tokens
+from statemachine.cluster import pinned_versions, tokens
 from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
 from statemachine.commands.cluster import (
     ChangeSetting,
@@ -88,6 +88,7 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
         return {"version": 0}
     if old is not None and old.value == value:
         return {"version": version}
+    pinned_versions.refuse_removal_of_pinned_version(txn.state, cmd.name, value)
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
     prices.update_histories_after_setting_change(txn, cmd.name, value)
     fields = (

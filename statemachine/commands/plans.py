@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS
+from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS, TEST_CONDITIONS
 from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Scope, Short, Text, Value
 
 #: The largest magnitude of an SPRT bound in normalized Elo.
@@ -59,6 +59,38 @@ class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
     sprt: OneSidedSprt | None = None
     #: The options of each player that has any. They are passed to the evaluation program.
     options: Annotated[dict[Id, Params], Meta(max_length=256)] = {}
+
+
+class ConditionOverrides(Value, frozen=True):
+    """The conditions of one match plan that differ from the settings of its config."""
+
+    #: Parameters that replace those of the stage.
+    params: Params = {}
+    #: The digest of the code version whose evaluation program plays the games. Default: the selected version.
+    version: Short = ""
+
+
+class StartPlan3(StartPlan2, frozen=True, tag="plan.start.3"):
+    """Version 3 of StartPlan: the plan can have its own parameters and code version."""
+
+    required_level = TEST_CONDITIONS
+    required_scope = Scope.SUBMIT
+    feature = "a test with its own parameters or referee"
+
+    overrides: ConditionOverrides = ConditionOverrides()
+
+
+class PinTemplate(BaseCommand, frozen=True, tag="template.pin"):
+    """Store an immutable copy of a job template and its code version, which work items can then refer to."""
+
+    required_level = TEST_CONDITIONS
+    required_scope = Scope.ADMIN
+    feature = None
+
+    template: Id
+    config: Id
+    #: The digest of the code version. Default: the version that a new job of the config would run.
+    version: Short = ""
 
 
 class RecordPlanGames(BaseCommand, frozen=True, tag="plan.match"):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
+from statemachine.evaluation.conditions import record_gauntlet_conditions
 from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
@@ -57,7 +58,10 @@ def start_gauntlet(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
             "and cap_games must be at least floor_games",
         )
     exact_llr = True if txn.cluster.supports(EXACT_LLR) else UNSET
-    gauntlet = Gauntlet(cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr)
+    conditions = record_gauntlet_conditions(txn, cmd.config)
+    gauntlet = Gauntlet(
+        cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, conditions=conditions
+    )
     txn.gauntlets.put(cmd.gauntlet, gauntlet)
     txn.emit("GauntletStarted", cmd.gauntlet, config=cmd.config, candidate=cmd.candidate)
     return {"gauntlet": cmd.gauntlet, "status": GauntletStatus.RUNNING}

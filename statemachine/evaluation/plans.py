@@ -13,16 +13,19 @@ from msgspec import UNSET, UnsetType
 
 from statemachine.commands.plans import (
     MAX_NORMALIZED_ELO,
+    ConditionOverrides,
     EndPlan,
     ForfeitMatch,
     OneSidedSprt,
     RecordPlanGames,
     StartPlan,
     StartPlan2,
+    StartPlan3,
 )
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import matches
+from statemachine.evaluation.conditions import NO_OVERRIDES, record_plan_conditions, were_conditions_started_with
 from statemachine.evaluation.match_details import find_reason_to_set_match_aside
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.feature_levels import EXACT_LLR
@@ -40,14 +43,21 @@ FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
 MAX_FORFEITS = 512
 
 
+@handles(StartPlan3)
+def start_plan_with_own_conditions(txn: Txn, cmd: StartPlan3) -> dict[str, object]:
+    return start_plan_with_options(txn, cmd, cmd.overrides)
+
+
 @handles(StartPlan2)
-def start_plan_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
+def start_plan_with_options(
+    txn: Txn, cmd: StartPlan2, overrides: ConditionOverrides = NO_OVERRIDES
+) -> dict[str, object]:
     """Start a plan whose options are stored in its row, in addition to the plain `StartPlan`."""
     spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
     if unknown_players := cmd.options.keys() - set(cmd.players):
         raise Refused(Code.INVALID, f"{min(unknown_players)[:20]} has options but is not a player in plan {cmd.plan!r}")
     if cmd.sprt is None:
-        return start_plan(txn, spec, options=cmd.options or UNSET)
+        return start_plan(txn, spec, options=cmd.options or UNSET, overrides=overrides)
     if cmd.format is not Format.SEQUENTIAL:
         raise Refused(Code.INVALID, f"SPRT bounds require a sequential test, but plan {cmd.plan!r} is {cmd.format}")
     if cmd.sprt.elo1_milli <= cmd.sprt.elo0_milli:
@@ -58,7 +68,7 @@ def start_plan_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
             f"invalid SPRT bounds for plan {cmd.plan!r}: normalized Elo must be between -{MAX_NORMALIZED_ELO} and "
             f"{MAX_NORMALIZED_ELO}; use logistic Elo for larger differences",
         )
-    return start_plan(txn, spec, cmd.sprt, cmd.options or UNSET)
+    return start_plan(txn, spec, cmd.sprt, cmd.options or UNSET, overrides)
 
 
 @handles(StartPlan)
@@ -67,11 +77,13 @@ def start_plan(
     cmd: StartPlan,
     sprt: OneSidedSprt | UnsetType = UNSET,
     options: dict[str, dict[str, str]] | UnsetType = UNSET,
+    overrides: ConditionOverrides = NO_OVERRIDES,
 ) -> dict[str, object]:
     """Start a plan. Repeating the same command has no effect."""
     existing = txn.plans.get(cmd.plan)
     if existing is not None:
-        if (existing.spec, existing.sprt, existing.options) == (cmd, sprt, options):
+        has_same_conditions = were_conditions_started_with(txn.state, existing.conditions, overrides)
+        if has_same_conditions and (existing.spec, existing.sprt, existing.options) == (cmd, sprt, options):
             return {"plan": cmd.plan, "status": existing.status, "repeat": True}
         raise Refused(Code.CONFLICT, f"plan {cmd.plan!r} already exists with different parameters; choose another ID")
     if cmd.plan in txn.gauntlets.rows:
@@ -85,7 +97,17 @@ def start_plan(
     for player in cmd.players:
         matches.validate_participant_model(txn, cmd.config, player)
     exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.supports(EXACT_LLR) else UNSET
-    plan = Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt, options=options)
+    conditions = record_plan_conditions(txn, cmd, overrides)
+    plan = Plan(
+        cmd,
+        PlanStatus.RUNNING,
+        txn.next_seq(),
+        txn.now_ms,
+        exact_llr=exact_llr,
+        sprt=sprt,
+        options=options,
+        conditions=conditions,
+    )
     txn.plans.put(cmd.plan, plan)
     txn.emit("PlanStarted", cmd.plan, config=cmd.config, format=cmd.format, players=str(len(cmd.players)))
     return {"plan": cmd.plan, "status": PlanStatus.RUNNING}

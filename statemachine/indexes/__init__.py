@@ -12,6 +12,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from statemachine.indexes.artifacts import ArtifactIndexes
 from statemachine.indexes.groups import update_row_in_index_by_config
 from statemachine.indexes.matches import MatchIndexes
@@ -19,9 +21,11 @@ from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.peers import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.work import WorkIndexes
+from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import Speed, Usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.tokens import Token
+from statemachine.settings.templates import Template
 
 
 class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedMachineJobIndexes):
@@ -35,6 +39,8 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         self.speeds: dict[str, dict[str, Speed]] = {}
         #: Tokens by the SHA-256 of their secret, including expired and revoked tokens.
         self.tokens: dict[str, Token] = {}
+        #: The decoded pinned templates by name.
+        self.pinned_templates: dict[str, Template] = {}
         #: The index update function for each table, called with (key, old row, new row) after a write. It returns
         #: whether the row's deadline may have moved earlier.
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
@@ -50,7 +56,13 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "speeds": partial(update_row_in_index_by_config, self.speeds),
             "branches": self._index_branch,
             "tokens": self._index_token,
+            "pinned_templates": self._index_pinned_template,
         }
+
+    def _index_pinned_template(self, key: str, old: PinnedTemplate | None, new: PinnedTemplate) -> bool:
+        """Index a new pinned template. Pinned templates are never changed or deleted."""
+        self.pinned_templates[key] = msgspec.json.decode(new.value, type=Template)
+        return False
 
     def _update_job_indexes(self, key: str, old: Job | None, new: Job | None) -> bool:
         # Most writes are progress reports, which leave the job's state as it is.

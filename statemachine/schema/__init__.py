@@ -25,6 +25,7 @@
     branches    config                   Branch              clients, the branch controller
     populations config . group           Population          clients, the population-based training controller
     prices      machine name             PriceHistory        joins, the clock, changes of a price
+    pinned_templates  name@fingerprint   PinnedTemplate      the start of a test
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -47,11 +48,13 @@ from statemachine.feature_levels import (
     POPULATION_TRAINING,
     PRICE_HISTORY,
     SPEED_MEASUREMENT,
+    TEST_CONDITIONS,
     USAGE_ACCOUNTING,
 )
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
+from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
@@ -97,6 +100,7 @@ TABLES: dict[str, type[Struct]] = {
     "branches": Branch,
     "populations": Population,
     "prices": PriceHistory,
+    "pinned_templates": PinnedTemplate,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -109,6 +113,7 @@ TABLE_LEVELS: dict[str, int] = {
     "branches": EXPERIMENT_BRANCHES,
     "populations": POPULATION_TRAINING,
     "prices": PRICE_HISTORY,
+    "pinned_templates": TEST_CONDITIONS,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -137,4 +142,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "branches": attrgetter("spec.branch"),
     "populations": attrgetter("spec.population"),
     "prices": attrgetter("machine"),
+    "pinned_templates": attrgetter("name"),
 }

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, TEST_CONDITIONS
+from statemachine.schema.conditions import Conditions
 from statemachine.schema.reviews import Review
 from statemachine.types import Evidence, Tally, TextEnum
 from statemachine.versioned_structs import SinceLevel
@@ -47,3 +48,5 @@ class Gauntlet(Struct, frozen=True, gc=False):
     exact_llr: Annotated[bool | UnsetType, SinceLevel(EXACT_LLR)] = UNSET
     #: The nodes that the test avoids, and whether its verdict is postponed or withdrawn. Omitted if there is no doubt.
     review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET
+    #: The settings with which all games are played. Unset if the config had no settings when the test started.
+    conditions: Annotated[Conditions | UnsetType, SinceLevel(TEST_CONDITIONS)] = UNSET

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.plans import OneSidedSprt, StartPlan
-from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, PLAN_OPTIONS
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, PLAN_OPTIONS, TEST_CONDITIONS
+from statemachine.schema.conditions import Conditions
 from statemachine.schema.reviews import Review
 from statemachine.types import TextEnum
 from statemachine.versioned_structs import SinceLevel
@@ -49,3 +50,5 @@ class Plan(Struct, frozen=True, gc=False):
     options: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(PLAN_OPTIONS)] = UNSET
     #: The nodes that the test avoids, and whether its verdict is postponed or withdrawn. Omitted if there is no doubt.
     review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET
+    #: The settings with which all games are played. Unset if the config had no settings when the test started.
+    conditions: Annotated[Conditions | UnsetType, SinceLevel(TEST_CONDITIONS)] = UNSET

@@ -210,8 +210,8 @@ def create_fenced_job(
     version: str | UnsetType = UNSET
     if item.reproduces and item.reproduces.version:
         version = item.reproduces.version
-    elif (template := txn.state.template(spec.template)) is not None:
-        version = project_versions.version_for_new_job(txn.state, template, spec.config)
+    elif spec.template:
+        version = project_versions.version_for_template_name(txn.state, spec.template, spec.config)
     needs = txn.state.resource_needs(spec)
     lease_ms = timing.lease_duration_ms(spec.work_type)
     if needs.nodes > 1:

@@ -2,7 +2,7 @@
 
 The setting project/NAME lists the versions and selects the one that new jobs run. In a template that names the project,
 {tree} is the directory of the selected version. Each job keeps the version that was selected when it was assigned, so
-changing the selection does not affect running jobs.
+changing the selection does not affect running jobs. A pinned template always runs the version that it was pinned with.
 
 A template may instead name a directory on the nodes. The job's `COMMIT` metric then holds the full Git commit that was
 checked out there when the job started, followed by `DIRTY` if there were uncommitted changes. The metric is absent if
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from statemachine.cluster import pinned_versions
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings.projects import COMMIT, MAX_COMMIT, ProjectVersion, ProjectVersions
 
@@ -52,11 +53,12 @@ def add_version_without_selecting(
 
 
 def versions_in_use(state: State) -> set[str]:
-    """Return the versions of live jobs and of running or recently finished branches, and the files of kept models."""
+    """Return the versions of live jobs, running tests and recent branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     # A finished branch can be taken over until its retention period expires and its files are deleted.
     since_ms = state.now_ms - state.retention.work_ms
     versions = {job.version for job in jobs if job.version}
+    versions.update(pinned.version for pinned in pinned_versions.list_pinned_templates_in_use(state) if pinned.version)
     for branch in state.branches.values():
         has_expired = 0 < branch.finished_at_ms < since_ms
         if branch.spec.version and not has_expired:
@@ -79,12 +81,20 @@ def version_for_new_job(state: State, template: Template | None, config: str) ->
     return branch_version.digest if branch_version is not None else project.selected
 
 
+def version_for_template_name(state: State, name: str, config: str) -> str | UnsetType:
+    """Return the code version for a new job of a work item with this template, which may be a pinned template."""
+    pinned = state.pinned_templates.get(name)
+    if pinned is not None:
+        return pinned.version or UNSET
+    return version_for_new_job(state, state.template(name), config)
+
+
 def programs_missing_on_nodes(state: State, template: str, config: str = "") -> tuple[str, ...]:
     """Return the job template and code version that a config's jobs need, limited to those that some node lacks."""
     lacking = state.index.lacking
     if not lacking:
         return ()
-    version = version_for_new_job(state, state.template(template), config)
+    version = version_for_template_name(state, template, config)
     return tuple(name for name in (template, version) if name in lacking)
 
 

@@ -14,7 +14,7 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.plans import StartPlan
+from statemachine.commands.plans import PinTemplate, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.tokens import CreateToken
@@ -111,6 +111,7 @@ def damage(data: bytes) -> str:
 
 def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster = busy()
+    cluster.apply_steps(RaiseFeatureLevel(5), PinTemplate("run", "square8_2p"))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

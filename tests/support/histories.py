@@ -77,7 +77,17 @@ from statemachine.commands.peers import (
     RemovePeer,
     VouchForPeer,
 )
-from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
+from statemachine.commands.plans import (
+    ConditionOverrides,
+    EndPlan,
+    ForfeitMatch,
+    OneSidedSprt,
+    PinTemplate,
+    RecordPlanGames,
+    StartPlan,
+    StartPlan2,
+    StartPlan3,
+)
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import (
@@ -98,7 +108,7 @@ from statemachine.commands.tokens import (
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import build_evaluation_item_name
-from statemachine.feature_levels import NODE_REVIEWS, SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import NODE_REVIEWS, SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
@@ -447,6 +457,10 @@ def _plans(state: State, rng: random.Random) -> Iterator[Command]:
         yield StartPlan2(f"sprt-{name}", CONFIGS[0], Format.SEQUENTIAL, ("heuristic", "random"), 100, sprt=sprt)
         options = {rng.choice(("random", "nobody")): {"Skill Level": "3"}}
         yield StartPlan2(f"options-{name}", CONFIGS[0], Format.FIXED, ("heuristic", "random"), 100, options=options)
+    if state.cluster.supports(TEST_CONDITIONS):
+        overrides = ConditionOverrides({"clock": rng.choice(("10+0.1", "60+0.6"))})
+        yield StartPlan3(f"own-{name}", CONFIGS[0], Format.FIXED, ("heuristic", "random"), 100, overrides=overrides)
+        yield PinTemplate(rng.choice(("missing", *state.templates())), CONFIGS[0])
     a, b = rng.sample(("heuristic", "random", "mcts:8"), 2)
     yield RecordPlanGames(
         f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", build_pair_result(a, b, rng.randint(1, 2))

@@ -1,7 +1,7 @@
 """Reruns a sample of evaluation jobs on other nodes to detect machines that compute incorrect results.
 
-An audit uses the same seed and inputs as the original job. Its games do not count towards any rating or decision;
-`statemachine.alarms.deviations` compares the two results.
+An audit uses the same seed, inputs, template and code version as the original job. Its games do not count towards any
+rating or decision; `statemachine.alarms.deviations` compares the two results.
 """
 
 from __future__ import annotations
@@ -12,16 +12,21 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from executors.engines import version_players
 from executors.jobs.templates import derive_seed_from_id
 from statemachine.commands import Command
+from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import MATCH_AUDITS
+from statemachine.feature_levels import MATCH_AUDITS, TEST_CONDITIONS
 from statemachine.indexes.matches import AUDIT
 from statemachine.jobs.results import AUDITED
+from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
+from statemachine.work.pinned_templates import build_pinned_template
+from statemachine.work.project_versions import find_project_version_of_job
 
 #: Number of most recent matches that are considered for an audit.
 MAX_RECENT_MATCHES = 500
@@ -37,19 +42,38 @@ def queue_evaluation_spot_checks(state: State) -> list[Command]:
         return []
     commands: list[Command] = []
     for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
-        audit_item = _build_rerun_of_match_on_other_node(state, match)
+        job_name, _, _ = match.match.rpartition("@")
+        job = state.jobs.get(job_name)
+        if job is None:
+            continue
+        audit_item = _build_rerun_of_match_on_other_node(state, match, job)
         if audit_item is not None:
-            commands.append(audit_item)
+            commands += _queue_with_program_of_job(state, audit_item, job)
     return commands
 
 
-def _build_rerun_of_match_on_other_node(state: State, match: Match) -> AddWork | None:
+def _queue_with_program_of_job(state: State, audit_item: AddWork, job: Job) -> list[Command]:
+    """Queue an audit with the template and code version that `job` ran. Return no command if either is gone."""
+    name, version = audit_item.template, job.version or ""
+    # The players of a version match name their own code versions, and agents recognize its template by name.
+    if not state.cluster.supports(TEST_CONDITIONS) or name == version_players.TEMPLATE:
+        return [audit_item]
+    if version and find_project_version_of_job(state, state.template(name), version) is None:
+        return []
+    if name in state.pinned_templates:
+        return [audit_item]
+    pinned = build_pinned_template(state, name, audit_item.config, version)
+    if pinned is None or state.settings[f"template/{name}"].at_ms > job.granted_at_ms:
+        return []
+    # If the template changes before these commands are applied, the copy gets another name and the item is refused.
+    return [PinTemplate(name, audit_item.config, version), replace(audit_item, template=pinned.name)]
+
+
+def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None
-    job_name, _, _ = match.match.rpartition("@")
-    job = state.jobs.get(job_name)
-    if job is None or job.work not in state.work or match.voided:
+    if job.work not in state.work or match.voided:
         return None
     audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
     if audit_name in state.work or match.match in state.index.audits:

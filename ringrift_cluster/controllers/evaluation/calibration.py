@@ -8,11 +8,15 @@ cover all seat rotations.
 
 from __future__ import annotations
 
+import hashlib
+
+import msgspec
 from msgspec import Struct
 
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
 from ringrift_cluster.controllers.work_items import list_numbered_items_and_next_names
 from statemachine.commands.work import AddWork
+from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.validations import CALIBRATION_PREFIX
 from statemachine.feature_levels import SEAT_COUNTS
@@ -49,19 +53,16 @@ class Calibration(Struct, frozen=True):
 
 def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
     """Return the calibration of a gating match, or None if the match does not need calibration."""
-    template_name = config.gate.stage.template
-    template = state.template(template_name)
+    config = apply_conditions_of_test(state, config, test.spec.gauntlet)
+    template = state.template(config.gate.stage.template)
     if not state.cluster.supports(SEAT_COUNTS) or template is None or template.seats_a is not None:
         return None
     reports_groups = len(test.histogram) > 3
     if reports_groups or not test.tally:
         return None
 
-    # The name includes the template version, because a changed template may assign seats differently.
-    setting = state.settings.get(f"template/{template_name}")
-    version = setting.version if setting else 0
     player, _, harness = test.spec.opponent.partition("@")
-    stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-v{version}"
+    stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-{_identify_conditions(state, config, test)}"
     items, _ = list_numbered_items_and_next_names(state, stem)
     wins = draws = losses = 0
     for item in items:
@@ -75,12 +76,20 @@ def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -
     return Calibration(sample, max(required_games - sample.count, 0), stem, tuple(items))
 
 
+def _identify_conditions(state: State, config: GameConfig, test: Gauntlet) -> str:
+    """Return the part of a calibration's name that changes with the conditions, which may affect the seat bias."""
+    if test.conditions:
+        return hashlib.sha256(msgspec.json.encode(test.conditions, order="sorted")).hexdigest()[:8]
+    setting = state.settings.get(f"template/{config.gate.stage.template}")
+    return f"v{setting.version if setting else 0}"
+
+
 def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
     _, names = list_numbered_items_and_next_names(state, calibration.stem, MAX_ITEMS_IN_FLIGHT - len(unfinished))
-    pairing = Pairing(test.spec.config, player, player, calibration.missing_games)
+    pairing = Pairing(test.spec.config, player, player, calibration.missing_games, conditions_of=test.spec.gauntlet)
     return build_next_evaluation_items(state, pairing, names, unfinished)
 
 

@@ -31,6 +31,7 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
+from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -55,6 +56,7 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
 
     If `urgent` is false, the evaluations run one at a time at the priority of rating games.
     """
+    config = apply_conditions_of_test(state, config, test.spec.gauntlet)
     seat_calibration = calibration.compute_seat_calibration(state, config, test)
     sprt_result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0

@@ -31,6 +31,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.abtests import build_first_player_score_sample, build_sprt_for_plan
+from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
 from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_results, list_playable_matches
@@ -41,6 +42,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
+from statemachine.work.pinned_templates import find_unlisted_pinned_version
 
 #: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
 #: while the last jobs finish.
@@ -65,7 +67,8 @@ def advance_match_plans(state: State) -> list[Command]:
         if reason:
             commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
         else:
-            commands += _advance_plan(state, state.configs()[match_plan.spec.config], match_plan)
+            config = apply_conditions_of_test(state, state.configs()[match_plan.spec.config], match_plan.spec.plan)
+            commands += _advance_plan(state, config, match_plan)
     for item, ended_plan in iter_leftover_items_of_ended_matches(state, state.plans):
         commands.append(CancelWork(item.work, f"the match plan has ended: {ended_plan.status}"))
     return commands
@@ -81,6 +84,9 @@ def _explain_if_plan_settings_are_gone(state: State, plan: Plan) -> str:
         return f"branch {key} has ended ({branch.status})"
     if branch is not None and (branch.since > plan.seq or branch.started_at_ms > plan.started_at_ms):
         return f"branch {key} was restarted"
+    # A version can be removed while a test is completed, and voiding games can then make the test run again.
+    if plan.conditions and (version := find_unlisted_pinned_version(state, plan.conditions.template)):
+        return f"the test's code version {version[:12]} is no longer listed in its project; start a new test"
     return ""
 
 
@@ -117,6 +123,7 @@ def get_in_flight_game_limit_if_reached(state: State, config: GameConfig, plan: 
     """Return a sequential test's limit of games in flight if that keeps it from queuing a job, and otherwise 0."""
     if build_sprt_for_plan(plan) is None:
         return 0
+    config = apply_conditions_of_test(state, config, plan.spec.plan)
     results = get_plan_results(state, plan.spec.plan)
     job_count, _ = _compute_next_job_count_and_size(state, config, plan, results, 1)
     if job_count > 0:

@@ -15,6 +15,7 @@ from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id, used_pa
 from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
+from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
@@ -47,6 +48,8 @@ class Pairing(Struct, frozen=True):
     #: Maximum number of game groups per evaluation. If 0, `gate.groups_per_job` applies.
     groups: int = 0
     params: Mapping[str, str] = {}
+    #: The test whose conditions apply to games that do not count towards it. Default: `gauntlet`.
+    conditions_of: str = ""
 
 
 def build_next_evaluation_items(
@@ -56,7 +59,7 @@ def build_next_evaluation_items(
 
     The games of the unfinished items among `existing_items` are not queued again.
     """
-    config = state.configs()[pairing.config]
+    config = apply_conditions_of_test(state, state.configs()[pairing.config], pairing.conditions_of or pairing.gauntlet)
     group_games = games_per_group(config)
     required_groups = -(-pairing.games // group_games)
     remaining_groups = required_groups - count_unfinished_game_groups(existing_items)

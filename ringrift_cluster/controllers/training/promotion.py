@@ -29,6 +29,7 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
+from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
@@ -159,7 +160,7 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
             if test is None or not is_available(state, digest):
                 continue
             has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
-            if has_champion_changed or _has_template_changed(state, config, test):
+            if has_champion_changed or _describe_changed_conditions(state, config, test):
                 return [_build_gating_match(state, key, config, digest, champion)]
             return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
 
@@ -186,8 +187,8 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     if participant_model_digest(spec.opponent) and not against_champion and _is_match_outdated(state, test, champion):
         note = "the champion or its evaluation harness changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
-    if against_champion and _has_template_changed(state, config, test):
-        note = f"the evaluation template (template/{config.gate.stage.template}) changed during the gating match"
+    if against_champion and (change := _describe_changed_conditions(state, config, test)):
+        note = f"{change} changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     commands = advance_gauntlet(state, config, test)
     for command in commands:
@@ -198,10 +199,20 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     return commands
 
 
-def _has_template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
-    """Return whether the evaluation template, which determines how games are scored, changed after a match started."""
-    template = state.settings.get(f"template/{config.gate.stage.template}")
-    return template is not None and template.at_ms > test.started_at_ms
+def _describe_changed_conditions(state: State, config: GameConfig, test: Gauntlet) -> str:
+    """Name the conditions of a gating match that differ from the current settings, or return "" if none do.
+
+    A candidate must be better under the conditions in which it will be used, so its match restarts after a change.
+    """
+    setting_name = f"template/{config.gate.stage.template}"
+    if not test.conditions:
+        setting = state.settings.get(setting_name)
+        has_changed = setting is not None and setting.at_ms > test.started_at_ms
+        return f"the evaluation template ({setting_name})" if has_changed else ""
+    current_conditions = build_current_conditions(state, test.spec.config, config)
+    if current_conditions.template != test.conditions.template:
+        return f"the evaluation template ({setting_name}) or its code version"
+    return "the settings of the evaluation stage" if current_conditions != test.conditions else ""
 
 
 def _is_match_outdated(state: State, test: Gauntlet, champion: str) -> bool:
