@@ -111,7 +111,7 @@ def damage(data: bytes) -> str:
 
 def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster = busy()
-    cluster.apply_steps(RaiseFeatureLevel(5), PinTemplate("run", "square8_2p"))
+    cluster.apply_steps(PinTemplate("run", "square8_2p"))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {
