@@ -29,7 +29,8 @@ export function describeAbTest(abTest) {
   return `${summary} after ${pluralize(abTest.games, "game")}: ${formatEloDifference(abTest)} for ${playerName(abTest, abTest.a)}`;
 }
 
-function describeFitness({ best, estimate }) {
+function describeFitness({ best, estimate, waits_for: waitsFor }) {
+  if (waitsFor && !best) return "waits for results from outside the cluster";
   if (estimate) return `fitness ${Number(estimate.fitness.toPrecision(4))} ± ${Number((estimate.high - estimate.fitness).toPrecision(2))}`;
   return best && `best single evaluation ${Number(best.fitness.toPrecision(4))}`;
 }

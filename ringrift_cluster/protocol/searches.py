@@ -63,6 +63,8 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     #: Number of new evaluations of the best parameters, from which `estimate` is computed. Default: 8 at feature level
     #: 4 for a search with an `evaluation`, otherwise 0.
     confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] | UnsetType = UNSET
+    #: Accept parameters for which the job template has no placeholder, because the program reads spec.json.
+    force: bool | UnsetType = UNSET
 
 
 class SearchFilter(Cursor, frozen=True, kw_only=True):
@@ -131,6 +133,8 @@ class SearchState(Struct, frozen=True):
     estimate: Estimate | None = None
     #: Number of new evaluations of the best parameters before the search completes.
     confirmations: int = 0
+    #: If a running search depends on external reports or workers, a sentence that says so.
+    waits_for: str = ""
 
 
 class SearchList(Struct, frozen=True):

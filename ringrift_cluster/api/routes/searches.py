@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from statistics import fmean, stdev
 from typing import Any
 
@@ -12,7 +13,12 @@ from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.work import apply_config_defaults, build_add_work_command, find_template_errors
+from ringrift_cluster.api.admission.search_inputs import check_search_inputs
+from ringrift_cluster.api.admission.work import (
+    apply_config_defaults,
+    build_add_work_command,
+    validate_item_against_template,
+)
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
@@ -27,7 +33,7 @@ from ringrift_cluster.controllers.experiments.searches import (
     build_candidate_evaluation_params,
     build_weights_export_item_name,
 )
-from ringrift_cluster.protocol.base import Outcome, build_struct_from_attributes, param_to_string
+from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
@@ -54,6 +60,7 @@ from statemachine.experiments.searches import (
     map_parameter_names_to_values,
 )
 from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
+from statemachine.replica import Consistency
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
 from statemachine.types import Dimension, NamePart
@@ -80,7 +87,10 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     """Start a CMA-ES search for a program's best parameters.
 
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
-    job template reads these parameters as `{name}`. Repeating the same request with the same search ID has no effect.
+    job template reads these parameters as `{name}`, and a parameter that the program would not receive is refused.
+    Repeating the same request with the same search ID has no effect.
+
+    The result has a `note` if the search waits for external workers or reports, or relies on spec.json.
     """
     name = choose_resource_id(call, body.search_id, "search")
     space = tuple(range_to_dimension(key, parameter) for key, parameter in body.space.items())
@@ -104,13 +114,14 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         sigma_milli=round(1000 * body.sigma),
         seed=body.seed,
     )
-    await _validate_evaluation_against_template(call, command)
+    note = await _validate_evaluation(call, body, command)
     confirmations = body.confirmations
     if confirmations is msgspec.UNSET:
         level = await read_state(call, lambda state: state.cluster.feature_level)
         # The A/B test that follows a heuristic search already measures the best weights with new games.
         confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
-    return await commit_command(call, _upgrade_search_command_if_needed(command, confirmations))
+    outcome = await commit_command(call, _upgrade_search_command_if_needed(command, confirmations))
+    return replace(outcome, result={**outcome.result, "note": note}) if note else outcome
 
 
 def _upgrade_search_command_if_needed(command: StartSearch, confirmations: int) -> StartSearch:
@@ -147,18 +158,47 @@ def _prepare_heuristic_tuning(
     return space, build_candidate_evaluation(state, body.key, games)
 
 
-async def _validate_evaluation_against_template(call: RequestContext, search: StartSearch) -> None:
-    """Raise Problem if a new search's evaluation work items would be invalid for their job template."""
-    state = call.services.replica.live_state()
-    if search.evaluation is None or state is None or search.search in state.searches:
-        return
-    item = search.evaluation
-    sample_params = {parameter.name: parameter.choices[0] if parameter.choices else "0" for parameter in search.space}
-    if errors := await find_template_errors(
-        call,
-        [apply_config_defaults(state, replace(item, params=build_candidate_evaluation_params(item, sample_params)))],
-    ):
-        raise Problem(Code.INVALID, errors[0])
+async def _validate_evaluation(call: RequestContext, body: SearchStart, search: StartSearch) -> str:
+    """Raise Problem if a new search's work items would not suit their job template. Return a note for the user."""
+    check = partial(_check_evaluation, body=body, search=search)
+    try:
+        return await read_state(call, check)
+    except Problem:
+        # Check again with a linearizable read, because this node may not have applied a recent template change yet.
+        return await read_state(call, check, View(consistency=Consistency.LINEARIZABLE))
+
+
+def _check_evaluation(state: State, body: SearchStart, search: StartSearch) -> str:
+    if search.search in state.searches:
+        return ""
+    if search.evaluation is None:
+        return describe_external_evaluation(state, search)
+    sample_values = {dimension.name: dimension.choices[0] if dimension.choices else "0" for dimension in search.space}
+    sample_params = build_candidate_evaluation_params(search.evaluation, sample_values)
+    sample_item = apply_config_defaults(state, replace(search.evaluation, params=sample_params))
+    note = describe_external_evaluation(state, search)
+    template = state.template(sample_item.template)
+    if template is not None and not body.force:
+        given_params = search.evaluation.params if body.evaluation is not None else {}
+        item = replace(search.evaluation, template=sample_item.template)
+        note = check_search_inputs(template, item, list(sample_values), given_params)
+    if error := validate_item_against_template(state, sample_item):
+        raise Problem(Code.INVALID, error)
+    return note
+
+
+def describe_external_evaluation(state: State, search: StartSearch) -> str:
+    """Explain what a search waits for if the cluster's nodes do not evaluate its candidates, or return ""."""
+    if search.evaluation is None:
+        return (
+            "no job evaluates the candidates, so the search waits for external reports; send them with "
+            "`ringrift-node search report`, or start a search with --template"
+        )
+    placeholder_values = {dimension.name: "0" for dimension in search.space}
+    params = build_candidate_evaluation_params(search.evaluation, placeholder_values)
+    if apply_config_defaults(state, replace(search.evaluation, params=params)).template:
+        return ""
+    return "the evaluation has no template, so the search waits for external workers to claim its work items"
 
 
 def _find_abtest_of_best_weights(state: State, search: Search) -> str:
@@ -178,7 +218,7 @@ def _estimate_fitness_from_reevaluations(search: Search) -> Estimate | None:
     return Estimate(mean, mean - half_width, mean + half_width, len(values))
 
 
-def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
+def build_search_view(state: State, row: Search, detailed: bool) -> SearchState:
     """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
     unreported_status = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
@@ -201,7 +241,8 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
         if best
         else None,
         candidates=candidates,
-        test_id=test_id,
+        test_id=_find_abtest_of_best_weights(state, row) if detailed else "",
+        waits_for=describe_external_evaluation(state, search) if row.status is SearchStatus.RUNNING else "",
         estimate=_estimate_fitness_from_reevaluations(row),
         confirmations=count_best_candidate_reevaluations(row),
     )
@@ -215,11 +256,9 @@ def list_searches(state: CurrentState, query: Query[SearchFilter]) -> SearchList
     """
     if query.search_id:
         search = _require_search(state, query.search_id)
-        return SearchList(
-            [build_search_view(search, detailed=True, test_id=_find_abtest_of_best_weights(state, search))], ""
-        )
+        return SearchList([build_search_view(state, search, detailed=True)], "")
     searches, after = paginate(state.searches, query, lambda search: True)
-    return SearchList([build_search_view(search, detailed=False) for search in searches], after)
+    return SearchList([build_search_view(state, search, detailed=False) for search in searches], after)
 
 
 def _require_search(state: State, name: str) -> Search:

@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from executors.text import files as text_files
-from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
+from ringrift_cluster.cli.core.checks import refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
@@ -25,6 +25,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.decoding import coerce_values_to_type, drop_nulls_and_convert_whole_floats
 from ringrift_cluster.protocol.ranges import parse_range
 from ringrift_cluster.protocol.searches import Estimate, Range, SearchFilter, SearchReport, SearchStart, SearchState
@@ -45,6 +46,15 @@ def parse_space_option(text: str) -> tuple[str, Range]:
         return name, parse_range(name, value)
     except ValueError as error:
         raise fail(f"invalid --space {text!r}: {error}.", EXIT_USAGE) from error
+
+
+def _parse_search_space(texts: Iterable[str]) -> dict[str, Range]:
+    space: dict[str, Range] = {}
+    for name, value_range in map(parse_space_option, texts):
+        if name in space:
+            raise fail(f"--space has two ranges for {name!r}; remove one of them.", EXIT_USAGE)
+        space[name] = value_range
+    return space
 
 
 @app.command("start")
@@ -100,12 +110,22 @@ def start_parameter_search(
         str | None, Option("--id", help="Search ID. Repeating a search with the same ID has no effect.")
     ] = None,
     file: Annotated[str | None, Option(help="Read the search definition as JSON: @FILE, or - for stdin.")] = None,
-    force: ForceConfig = False,
+    force: Annotated[
+        bool,
+        Option(
+            "--force",
+            help="Accept parameters for which the template has no placeholder, because the program reads spec.json, "
+            "and an unknown game config whose name resembles an existing one.",
+        ),
+    ] = False,
 ) -> None:
     """Start a parameter search."""
     tunes_heuristic = bool(config) and not (space or template or file)
     if (file is None) == (space is None) and not tunes_heuristic:
         text = "search start requires one of --space, --file, or only --config (to optimize the config's heuristic)."
+        raise fail(text, EXIT_USAGE)
+    if param and not template:
+        text = f"no program would receive --param {param[0]!r}, because the search has no --template; remove it."
         raise fail(text, EXIT_USAGE)
     refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
@@ -123,7 +143,7 @@ def start_parameter_search(
             priority=priority,
         )
         request = SearchStart(
-            space=dict(map(parse_space_option, space or ())),
+            space=_parse_search_space(space or ()),
             search_id=search_id,
             config=config if tunes_heuristic else "",
             evaluation=item if template else None,
@@ -137,9 +157,16 @@ def start_parameter_search(
         )
     if confirmations is not None:
         request = replace(request, confirmations=confirmations)
-    outcome = call.client.search_start(request)
-    name, status = outcome.result["search"], outcome.result["status"]
-    call.emit(outcome, lambda _: format_start_command_result(name, status, "", f"search show {name}"))
+    if force and request.evaluation is not None:
+        request = replace(request, force=True)
+    call.emit(call.client.search_start(request), _format_start_result)
+
+
+def _format_start_result(outcome: Outcome) -> Iterable[str]:
+    name = outcome.result["search"]
+    note = outcome.result.get("note")
+    details = f": {note}" if note else ""
+    return format_start_command_result(name, outcome.result["status"], details, f"search show {name}")
 
 
 @app.command("list")
@@ -155,6 +182,7 @@ def list_searches(call: CliContext, limit: Limit = 50) -> None:
         "estimate_(95%_CI)": lambda row: row.estimate and _format_fitness_with_margin(row.estimate),
         "best_evaluation": lambda row: row.best and row.best.fitness,
         "parameters": lambda row: row.best and row.best.params,
+        "reason": lambda row: row.reason or ("evaluated outside the cluster" if row.waits_for else ""),
     }
     call.emit_list(call.client.searches(SearchFilter(limit=limit)), columns, cells)
 
@@ -182,6 +210,8 @@ def _format_search_details(row: SearchState) -> Iterable[Printable]:
         f"{row.search_id} is {row.status}: generation {row.generation} of {row.generations}, "
         f"{row.evaluations} evaluations{failed}"
     )
+    if row.waits_for:
+        yield row.waits_for
     if row.reason:
         yield row.reason
     if row.best:

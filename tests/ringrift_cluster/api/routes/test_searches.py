@@ -91,7 +91,8 @@ async def test_a_search_for_a_heuristic_says_what_it_cannot_take(
 
 async def test_a_search_is_started_told_shown_applied_and_cancelled(client: httpx.AsyncClient, replica: MemoryReplica):
     answer = await client.post("/cmaes/start", json=SEARCH)
-    assert (answer.status_code, answer.json()["result"]) == (200, {"search": "lr", "status": "running"})
+    result = answer.json()["result"]
+    assert (answer.status_code, result["search"], result["status"]) == (200, "lr", "running")
     spec = replica.machine.state.searches["lr"].spec
     assert (spec.space[0].low, spec.space[2].choices, spec.target) == ("1e-05", ("mcts", "2", "true"), "0.5")
     assert spec.evaluation.params == {"x": "1", "games": "20"}
@@ -128,8 +129,8 @@ async def test_a_search_is_started_told_shown_applied_and_cancelled(client: http
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"space": {"x": {"low": 72, "high": 1}}}, "72"),
-        ({"space": {"x": {"low": 0, "high": 1, "choices": ["a", "b"]}}}, "choices"),
+        ({"space": {"y": {"low": 72, "high": 1}}}, "72"),
+        ({"space": {"y": {"low": 0, "high": 1, "choices": ["a", "b"]}}}, "choices"),
         ({"space": {"x y": {"low": 0, "high": 1}}}, "space"),
         ({"space": {}}, "space"),
         ({"measure": ""}, "measure"),

@@ -39,6 +39,23 @@ def test_a_search_is_given_by_its_space_or_by_a_file(cli: Any, voter: FakeVoter)
     assert "--space" in cli("search", "start", code=2)
 
 
+def test_inputs_that_no_program_receives_are_refused(cli: Any, voter: FakeVoter) -> None:
+    cli("settings", "set", "template/probe", '{"argv": ["echo", "{margin}"], "summary": "(?P<loss>[0-9]+)"}')
+    start = ("search", "start", "--id", "s", "--space", "margin=1..99")
+    probe = ("--template", "probe", "--measure", "loss")
+    assert mentions(cli(*start, *probe, "-p", "depth=3", code=1), "depth margin")
+    assert mentions(cli(*start, *probe, "--space", "Hash=1..9", code=1), "Hash margin")
+    assert mentions(cli(*start, "-p", "depth=3", code=2), "depth")
+    assert mentions(cli(*start, "--space", "margin=1..9", code=2), "margin")
+    assert not voter.live_state().searches
+    cli(*start, *probe, "-p", "depth=3", "--force")
+
+
+def test_a_search_without_jobs_names_the_command_for_reports(cli: Any) -> None:
+    assert "search report" in cli("search", "start", "--id", "s", "--space", "x=1..2")
+    assert "search report" in cli("search", "show", "s")
+
+
 def test_a_choice_may_have_dots_and_a_decimal_comma_is_told(cli: Any, voter: FakeVoter) -> None:
     cli("search", "start", "--id", "s0", "--space", "net=../a.pt|../b.pt")
     assert voter.live_state().searches["s0"].spec.space[0].choices == ("../a.pt", "../b.pt")

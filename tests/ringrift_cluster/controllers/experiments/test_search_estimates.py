@@ -54,7 +54,7 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
             cluster.apply_steps(
                 assign_work(work.work, "a"), complete_job(work.work, counts={"games": GAMES, "wins": wins})
             )
-    return build_search_view(cluster.state.searches["s"], detailed=False)
+    return build_search_view(cluster.state, cluster.state.searches["s"], detailed=False)
 
 
 def test_the_estimate_is_lower_than_the_luckiest_evaluation() -> None:
