@@ -153,6 +153,10 @@ def main(arguments: Sequence[str], folder: Path) -> None:
         while len(groups) < options.groups:
             opening_moves = pick_random_unused_opening(query_engine, random, used_openings)
             groups.append([play_game_to_end(query_engine, seating, opening_moves) for seating in seats])
+            # Write after every group, because the job may be killed while it waits for its engines to exit.
+            stopped = {"stopped": True} if len(groups) < options.groups else {}
+            result = {**build_match_result(groups, seats), **stopped}
+            write_atomically(folder / "result.json", msgspec.json.encode(result))
             print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
     except MatchStopped:
         if not groups:
@@ -164,8 +168,6 @@ def main(arguments: Sequence[str], folder: Path) -> None:
             program.close()
         for program in programs.values():
             program.wait_for_exit()
-    stopped = {"stopped": True} if len(groups) < options.groups else {}
-    write_atomically(folder / "result.json", msgspec.json.encode({**build_match_result(groups, seats), **stopped}))
 
 
 def _on_stop_signal(number: int, frame: object) -> None:

@@ -143,6 +143,24 @@ def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAI
     return "\n".join(text.split("\n")[-(lines + text.endswith("\n")) :]) if lines > 0 else ""
 
 
+def read_complete_lines(folder: Path, stream: Stream, omitted_bytes: int) -> str:
+    """Return the end of a log without its last `omitted_bytes`, and without a line that is cut off at either end."""
+    parts = []
+    for path in (folder / f"{stream}.log", folder / f"{stream}.log.1"):
+        with suppress(OSError):
+            size = path.stat().st_size
+            end = max(size - omitted_bytes, 0)
+            omitted_bytes = max(omitted_bytes - size, 0)
+            start = max(end - MAX_TAIL_BYTES, 0)
+            data = _read_log_chunk(path, start, end - start)
+            if start or (folder / f"{stream}.log.1").exists():
+                _, _, data = data.partition(b"\n")  # Rotation can cut the first line of both files.
+            parts.append(data[: terminal.count_bytes_of_complete_lines(data)])
+            if start:
+                break
+    return b"".join(reversed(parts)).decode("utf-8", "replace")
+
+
 def read_last_output_lines(folder: Path, lines: int) -> str:
     """Return the last lines of stderr, combined with those of stdout if stderr contains no error line."""
     return error_summary.combine_stderr_and_stdout(

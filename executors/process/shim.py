@@ -278,16 +278,16 @@ def read_oom_kill_count() -> int:
     return 0
 
 
-def rotate_log(path: str, max_bytes: int) -> None:
+def rotate_log(path: str, max_bytes: int) -> int:
     """Rotate a log that exceeds the size limit: copy its newer half to `path.1`, then truncate the log.
 
-    The log cannot be renamed, because the job has it open for appending. Output that is written between the copy and
-    the truncation is lost.
+    Return the number of bytes by which the log shrank. The log cannot be renamed, because the job has it open for
+    appending. Output that is written between the copy and the truncation is lost.
     """
     try:
         size = os.stat(path).st_size
         if size <= max_bytes:
-            return
+            return 0
         with open(path, "rb") as file:
             file.seek(size - max_bytes // 2)
             newer_half = file.read(max_bytes // 2)
@@ -296,7 +296,54 @@ def rotate_log(path: str, max_bytes: int) -> None:
         os.replace(path + ".1.partial", path + ".1")
         os.truncate(path, 0)
     except OSError:
-        return  # The disk is full or the directory was deleted. A failed rotation must not stop the job.
+        return 0  # The disk is full or the directory was deleted. A failed rotation must not stop the job.
+    return size
+
+
+def read_file_size_and_mtime(path: str) -> tuple[int, int]:
+    """Return a file's size and its modification time in nanoseconds, or zeros if the file does not exist."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return 0, 0
+    return status.st_size, status.st_mtime_ns
+
+
+class JobOutput:
+    """Rotates a job's logs, and measures what the job writes after the first signal that stops it.
+
+    The signal also terminates the job's child processes, so later output may describe failures that the signal caused.
+    """
+
+    def __init__(self, job_dir: str, max_log_bytes: int) -> None:
+        self._log_paths = {stream: f"{job_dir}/{stream}.log" for stream in ("stdout", "stderr")}
+        self._result_path = f"{job_dir}/result.json"
+        self._max_log_bytes = max_log_bytes
+        self._rotated_bytes = dict.fromkeys(self._log_paths, 0)
+        self._bytes_at_stop: dict[str, int] = {}
+        self._result_at_stop = (0, 0)
+
+    def rotate_logs(self) -> None:
+        for stream, path in self._log_paths.items():
+            self._rotated_bytes[stream] += rotate_log(path, self._max_log_bytes)
+
+    def mark_stop(self) -> None:
+        """Call this before signaling the job. Only the first call has an effect."""
+        if not self._bytes_at_stop:
+            self._bytes_at_stop = {stream: self._count_written_bytes(stream) for stream in self._log_paths}
+            self._result_at_stop = read_file_size_and_mtime(self._result_path)
+
+    def measure_output_after_stop(self) -> dict[str, Any] | None:
+        """Return the field `after_stop` of exit.json, which is None if the shim did not signal the job."""
+        if not self._bytes_at_stop:
+            return None
+        log_bytes = {stream: self._count_written_bytes(stream) - size for stream, size in self._bytes_at_stop.items()}
+        wrote_result = read_file_size_and_mtime(self._result_path) != self._result_at_stop
+        return {"log_bytes": log_bytes, "wrote_result": wrote_result}
+
+    def _count_written_bytes(self, stream: str) -> int:
+        size, _ = read_file_size_and_mtime(self._log_paths[stream])
+        return self._rotated_bytes[stream] + size
 
 
 def exec_program(order: dict[str, Any], argv: list[str]) -> None:
@@ -400,13 +447,13 @@ def start_job_process(order: dict[str, Any], job_dir: str) -> int:
 
 
 def supervise_job_process(
-    order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: ShimWatchdog
+    order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: ShimWatchdog, output: JobOutput
 ) -> tuple[int, str]:
     """Wait for the job's process to exit, stopping it on request or lease expiry. Return (wait status, cause).
 
     The cause is `exited`, `stop` (graceful stop requested), `kill` (immediate kill requested) or `lease`.
     """
-    grace_s, margin_s, max_log_bytes = order["grace_s"], order["margin_s"], order["max_log_bytes"]
+    grace_s, margin_s = order["grace_s"], order["margin_s"]
     ends_at = read_lease(job_dir, seconds_since_boot())
     cause, kill_at = "exited", float("inf")
     status, is_killed = None, False
@@ -417,9 +464,11 @@ def supervise_job_process(
             cause, kill_at = "lease", now
         elif now >= ends_at - margin_s - grace_s and cause == "exited":
             cause, kill_at = "lease", ends_at - margin_s
+            output.mark_stop()
             signal_process_group(pid, signal.SIGTERM)
         if now >= kill_at:
             is_killed = True
+            output.mark_stop()
             signal_process_group(pid, signal.SIGKILL)
             kill_at = now + 0.05
         next_s = min(kill_at, ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
@@ -441,9 +490,9 @@ def supervise_job_process(
             cause, kill_at = "kill", seconds_since_boot()
         elif signal.SIGTERM in signals and cause == "exited":
             cause, kill_at = "stop", seconds_since_boot() + grace_s
+            output.mark_stop()
             signal_process_group(pid, signal.SIGTERM)
-        for name in ("stdout.log", "stderr.log"):
-            rotate_log(f"{job_dir}/{name}", max_log_bytes)
+        output.rotate_logs()
 
 
 def poll_exit_status(pid: int, is_stopping: bool = False) -> int | None:
@@ -488,7 +537,8 @@ def main(job_dir: str) -> int:
     else:
         ticks = (read_proc_stat(pid) or ("", 0))[1]
         write_atomically(f"{job_dir}/pids.json", json.dumps({"pid": pid, "pgid": pid, "ticks": ticks}))
-        status, cause = supervise_job_process(order, job_dir, pid, reader, guard)
+        output = JobOutput(job_dir, order["max_log_bytes"])
+        status, cause = supervise_job_process(order, job_dir, pid, reader, guard, output)
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
@@ -497,6 +547,7 @@ def main(job_dir: str) -> int:
         kill_adopted_processes(seconds_since_boot() + KILL_TIMEOUT_S, guard.pid)
         if not kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
+        record["after_stop"] = output.measure_output_after_stop()
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(seconds_since_boot(), 3))
     write_atomically(f"{job_dir}/exit.json", json.dumps(record))
     guard.kill_watchdog_process()

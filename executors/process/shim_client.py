@@ -39,6 +39,15 @@ class ShimJobSpec(Struct, frozen=True):
     stdout: str = ""
 
 
+class OutputAfterStop(Struct, frozen=True):
+    """The output that a job wrote after the shim first signaled it."""
+
+    #: The number of bytes at the end of the logs `stdout` and `stderr`.
+    log_bytes: dict[str, int] = {}
+    #: Whether result.json was created or changed.
+    wrote_result: bool = False
+
+
 class ExitRecord(Struct, frozen=True):
     """The contents of exit.json: the exit status of a job's process."""
 
@@ -50,6 +59,8 @@ class ExitRecord(Struct, frozen=True):
     oom: bool = False
     started_at_s: float = 0.0
     ended_at_s: float = 0.0
+    #: None if the shim did not signal the job, or is from an earlier release.
+    after_stop: OutputAfterStop | None = None
 
 
 def start_shim(

@@ -15,7 +15,8 @@ from __future__ import annotations
 import hashlib
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 
@@ -29,8 +30,8 @@ from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir
 from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.shim_client import ExitRecord
-from executors.results import outcome, summary
-from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
+from executors.results import outcome, stopped_matches, summary
+from executors.results.outcome import TERMINATED, Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import SummaryCountsAndMetrics
 from executors.storage import directory_archive
 from executors.text import decoder_errors
@@ -82,12 +83,81 @@ def determine_job_outcome(
     run_command: Callable[[], bytes],
     *,
     notice: bool = False,
+    timeout_ms: int = 0,
 ) -> Success | Failure:
     """Determine a finished job's outcome from its directory. Blocks.
 
-    `run_command` runs the template's result command.
+    `run_command` runs the template's result command. `timeout_ms` is the job's time limit, which an error may quote.
     """
     exit_record = shim_client.read_exit_record(folder.path)
+    is_match = stopped_matches.is_match(work.spec)
+    if is_match and exit_record is not None:
+        if exit_record.cause == "exited" and outcome.has_exited_successfully(exit_record, template):
+            stop_cause = ""  # The program finished before the stop request reached it.
+        elif outcome.was_program_stopped(exit_record, stop_cause) or outcome.get_exit_code(exit_record) == TERMINATED:
+            return _determine_stopped_match_outcome(folder, work, template, exit_record, stop_cause, notice, timeout_ms)
+    verdict = _determine_outcome_from_all_output(folder, work, template, exit_record, stop_cause, run_command, notice)
+    if isinstance(verdict, Failure) or not verdict.stopped:
+        return verdict
+    if stopped_matches.belongs_to_search(work.spec):
+        return Failure("stopped", "the job stopped early, and a search uses only complete results", verdict.exit_code)
+    if is_match and not stopped_matches.has_only_whole_groups(verdict, work.spec, template):
+        return Failure("stopped", "the match stopped early without reporting whole groups of games", verdict.exit_code)
+    return verdict
+
+
+def _determine_stopped_match_outcome(
+    folder: JobDir, work: Work, template: Template, ended: ExitRecord, stop_cause: str, notice: bool, timeout_ms: int
+) -> Success | Failure:
+    """Return the last sound result of a match that a signal stopped, or a failure if there is none."""
+    if not stopped_matches.belongs_to_search(work.spec):
+        for result in _iter_results_of_stopped_match(folder, template, ended):
+            verdict = outcome.classify_job_outcome(ended, result, work, template, "asked")
+            if isinstance(verdict, Success) and stopped_matches.has_only_whole_groups(verdict, work.spec, template):
+                return _add_stop_cause_metric(verdict, stop_cause)
+    if ended.after_stop is None and not outcome.was_program_stopped(ended, stop_cause):
+        last_output = logs.read_last_output_lines(folder.path, LAST_LINES)  # The program may have signaled itself.
+    else:
+        last_output = stopped_matches.read_last_lines_before_stop(folder.path, ended)
+    if stop_cause == "timeout":
+        return stopped_matches.build_time_limit_failure(
+            work.spec, timeout_ms, last_output, outcome.get_exit_code(ended)
+        )
+    return outcome.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
+
+
+def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: ExitRecord) -> Iterator[bytes]:
+    """Yield each result that the stop signal cannot have affected, newest first, in the format of result.json."""
+    result = folder.read_result_file()
+    if result is not None and stopped_matches.is_result_file_unaffected_by_stop(result, ended):
+        yield result
+    outputs = None
+    for values in stopped_matches.iter_summaries_before_stop(folder.path, template, ended, SUMMARY_SEARCH_TIMEOUT_S):
+        if outputs is None:
+            try:
+                outputs = _add_files_to_result(folder.path, template.outputs, ResultFile(), completed=False).outputs
+            except (NoUsableResult, OSError):
+                return
+        # The counts of the files are ignored, because the files may contain later games than the summary line.
+        yield msgspec.json.encode(_merge_summary_values(ResultFile(outputs=outputs, stopped=True), values))
+
+
+def _add_stop_cause_metric(success: Success, stop_cause: str) -> Success:
+    """Record that the time limit stopped a job. The cluster knows the reason only for a stop that it requested."""
+    if stop_cause != "timeout" or not success.stopped or len(success.metrics) >= outcome.MAX_METRICS:
+        return success
+    return replace(success, metrics={**success.metrics, "stopped_by": "time limit"})
+
+
+def _determine_outcome_from_all_output(
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    exit_record: ExitRecord | None,
+    stop_cause: str,
+    run_command: Callable[[], bytes],
+    notice: bool,
+) -> Success | Failure:
     if (
         exit_record is None
         and not stop_cause

@@ -5,6 +5,8 @@ exit code 0 (or one mapped to `verdict`), valid result       Success
 stopped on request, valid result                             Success(stopped=True)
 anything else                                                Failure(error_class, text)
 
+A match that is stopped, also by its time limit, follows the rules of `stopped_matches`.
+
 error class      cause
 user             the program rejected its arguments, crashed, killed itself, misused CUDA, or does not exist
 infrastructure   the shim was killed or could not start the program, or the output shows a machine failure

@@ -71,7 +71,13 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
     run_result_command = partial(resources.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
     return job_results.determine_job_outcome(
-        runner.folder, work, template, runner.stop_requests.stop_cause, run_result_command, notice=is_preempted
+        runner.folder,
+        work,
+        template,
+        runner.stop_requests.stop_cause,
+        run_result_command,
+        notice=is_preempted,
+        timeout_ms=runner.job.timeout_ms,
     )
 
 

@@ -143,6 +143,29 @@ async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Pa
         assert one.cluster.state.jobs[job.job].error_class == "timeout"
 
 
+#: Reports a pair, and then reports that its engine crashed when the stop signal terminates the engine.
+REFEREE = """
+import signal, subprocess
+signal.signal(signal.SIGTERM, lambda *_: None)
+engine = subprocess.Popen(["sleep", "600"])
+print("pairs 0 0 1 0 0 crashes 0\\nup", flush=True)
+engine.wait()
+print("pairs 0 0 1 0 1 crashes 2", flush=True)
+"""
+
+
+async def test_a_match_at_its_time_limit_counts_the_pairs_before_the_signal(tmp_path: Path) -> None:
+    template = build_python_template(REFEREE, summary=r"pairs (?P<pentanomial>[\d ]+) crashes (?P<crashes_b>\d+)")
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(template, params={"participant_a": "new", "participant_b": "base"})
+        await one.wait_for_output(job.job, "up")
+        one.agent.runners[job.job, job.fence].stop("timeout")
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        counts = one.cluster.work("w").counts
+        assert (counts["games"], counts["crashes_b"]) == (2, 0)
+        assert one.cluster.state.peers["n1"].failures == 0
+
+
 async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         job = await one.start_program(STUBBORN)

@@ -1,0 +1,146 @@
+"""Decides which results of a stopped match are sound, and explains a match that reached its time limit without any.
+
+A match is stopped by its time limit, a preemption, a drain or the shutdown of its node. Its games count only if they:
+
+- were reported before the stop signal. The signal also terminates the engines, and a referee that outlives them reports
+  crashes and losses. A result.json with `"stopped": true` is exempt, because its program handled the signal.
+
+- form whole groups, in which each player had each seat. Wins, draws and losses alone do not show this, even if their
+  sum is even: a program may play several games at once, or all games of one seat first.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import regex
+
+from executors.jobs import error_summary, logs, output_patterns
+from executors.jobs.templates import parse_config_key, used_parameter_names
+from executors.process.shim_client import ExitRecord
+from executors.results import outcome, summary
+from executors.results.outcome import Failure, Success
+from executors.results.summary import SummaryCountsAndMetrics
+from executors.text import terminal
+from statemachine.commands.work import AddWork
+from statemachine.errors import UNDECODABLE
+from statemachine.settings.templates import Template
+from statemachine.tallies import total_games, wins_draws_losses_from_counts
+from statemachine.types import MatchResult
+
+#: A histogram with at most this many bins counts single games (lost, drawn, won) instead of groups.
+SINGLE_GAME_BINS = 3
+
+
+def is_match(spec: AddWork) -> bool:
+    """Return whether a work item plays a match. Seat calibration plays matches that have no participants."""
+    has_participants = bool(spec.params.get("participant_a") and spec.params.get("participant_b"))
+    return has_participants or (spec.work_type == "evaluation" and "groups" in spec.params)
+
+
+def belongs_to_search(spec: AddWork) -> bool:
+    """Return whether a work item belongs to a parameter search, which can compare only complete results."""
+    return spec.work.startswith("search/")
+
+
+def is_result_file_unaffected_by_stop(result: bytes, ended: ExitRecord) -> bool:
+    """Return whether a result.json was written before the stop signal, or by a program that handled the signal."""
+    if ended.after_stop is not None and not ended.after_stop.wrote_result:
+        return True
+    try:
+        return outcome.decode_result(result).stopped
+    except UNDECODABLE:
+        return False
+
+
+def read_output_before_stop(folder: Path, stream: logs.Stream, ended: ExitRecord) -> str:
+    """Return the last complete lines that precede the stop signal, or "" if the time of the signal is unknown."""
+    if ended.after_stop is None:
+        return ""
+    return logs.read_complete_lines(folder, stream, ended.after_stop.log_bytes.get(stream, 0))
+
+
+def read_last_lines_before_stop(folder: Path, ended: ExitRecord) -> str:
+    """Return the output to quote in an error. Later output may blame a player whose engine the signal terminated."""
+    stderr = read_output_before_stop(folder, "stderr", ended)[-logs.MAX_LAST_BYTES :]
+    stdout = read_output_before_stop(folder, "stdout", ended)[-logs.MAX_LAST_BYTES :]
+    return error_summary.combine_stderr_and_stdout(
+        terminal.strip_escape_codes(stderr), terminal.strip_escape_codes(stdout)
+    )
+
+
+def iter_summaries_before_stop(
+    folder: Path, template: Template, ended: ExitRecord, within_s: float
+) -> Iterator[SummaryCountsAndMetrics]:
+    """Yield the values of the summary lines that precede the stop signal, newest first, for at most `within_s`."""
+    if not template.summary:
+        return
+    pattern = regex.compile(template.summary)
+    deadline_s = time.monotonic() + within_s
+    for stream in ("stdout", "stderr"):
+        output = read_output_before_stop(folder, stream, ended)
+        for line in reversed(output_patterns.split_output_lines(pattern, output)):
+            if match := output_patterns.search_line_with_timeout(pattern, line):
+                groups = {name: text for name, text in match.groupdict().items() if text is not None}
+                yield summary.parse_summary_counts_and_metrics(groups, template.require_counts)
+            if time.monotonic() > deadline_s:
+                return
+
+
+def has_only_whole_groups(success: Success, spec: AddWork, template: Template) -> bool:
+    """Return whether a result shows that its games form whole groups."""
+    match = success.match
+    games = total_games(match.tally) if match else sum(wins_draws_losses_from_counts(success.counts))
+    if not games or games != success.counts.get("games", games):
+        return False
+    players = int(parse_config_key(spec.config).get("players", "2"))
+    group_games = 2 if players == 2 else 2 * players
+    if games == _count_requested_games(spec, template, group_games):
+        return True  # The program was stopped after its last game.
+    if match is not None and not _has_balanced_seats(match):
+        return False
+    if match is not None and len(match.histogram) > SINGLE_GAME_BINS:
+        return sum(match.histogram) * (len(match.histogram) - 1) == 2 * games
+    return games == success.counts.get("groups", 0) * group_games
+
+
+def _count_requested_games(spec: AddWork, template: Template, group_games: int) -> int:
+    """Return the number of games that the program was asked to play, or 0 if the number is unknown."""
+    parameter_names = used_parameter_names(template)
+    for name, games_per_unit in (("groups", group_games), ("games", 1)):
+        value = spec.params.get(name, "")
+        if name in parameter_names and value.isdecimal():
+            return int(value) * games_per_unit
+    return 0
+
+
+def _has_balanced_seats(match: MatchResult) -> bool:
+    """Return whether player a was outnumbered in as many games as player b."""
+    games_by_seats: Counter[tuple[int, int]] = Counter()
+    for tally in match.tally:
+        games_by_seats[tally.seats_a, tally.seats_b] += tally.games
+    return all(games == games_by_seats[seats_b, seats_a] for (seats_a, seats_b), games in games_by_seats.items())
+
+
+def build_time_limit_failure(spec: AddWork, timeout_ms: int, last_output: str, exit_code: int) -> Failure:
+    """Build the failure of a match that has no result. The setting comes first, because listings shorten errors."""
+    if not spec.timeout_ms:
+        setting = f"timeout_ms.{spec.work_type} in the setting `timing`"
+    elif "groups" in spec.params:
+        setting = f"gate.stage.timeout_ms in the setting `config/{spec.config}`"
+    else:
+        setting = "the work item's `timeout_seconds`"
+    if belongs_to_search(spec):
+        problem = "the match did not finish"
+        advice = "or play fewer games per candidate, because a search uses only complete results"
+    else:
+        problem = "no finished pair or group of games was reported"
+        advice = (
+            "or lower gate.groups_per_job, or make the program report its `pentanomial` or `groups` count after each "
+            "pair or group"
+        )
+    error = f"{problem} within the time limit of {timeout_ms / 1000:g} s; raise {setting}, {advice}"
+    return Failure("timeout", error_summary.summarize_process_failure(error, last_output), exit_code)
