@@ -23,6 +23,7 @@ from statemachine.indexes import Indexes, deadlines
 from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
+from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
@@ -137,6 +138,7 @@ class State:
         self.branches = cast(dict[str, Branch], self.tables["branches"])
         self.populations = cast(dict[str, Population], self.tables["populations"])
         self.prices = cast(dict[str, PriceHistory], self.tables["prices"])
+        self.champion_periods = cast(dict[str, ChampionPeriod], self.tables["champion_periods"])
         self.pinned_templates = cast(dict[str, PinnedTemplate], self.tables["pinned_templates"])
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
@@ -415,6 +417,7 @@ class Txn:
         self.branches.update_indexes = self._refresh_branch_settings
         self.populations: TransactionTable[Population] = TransactionTable(self, "populations", "population")
         self.prices: TransactionTable[PriceHistory] = TransactionTable(self, "prices", "price history")
+        self.champion_periods: TransactionTable[ChampionPeriod] = TransactionTable(self, "champion_periods", "period")
         self.pinned_templates: TransactionTable[PinnedTemplate] = TransactionTable(
             self, "pinned_templates", "pinned template"
         )

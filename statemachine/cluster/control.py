@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine.accounting import prices
+from statemachine.champions.periods import store_inferred_periods
 from statemachine.cluster import pinned_versions, tokens
 from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
 from statemachine.commands.cluster import (
@@ -19,7 +20,7 @@ from statemachine.commands.cluster import (
     RecordAuditEvent,
 )
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import EVENT_DETAILS, PRICE_HISTORY, REGISTRATION_DEADLINES
+from statemachine.feature_levels import CHAMPION_PERIODS, EVENT_DETAILS, PRICE_HISTORY, REGISTRATION_DEADLINES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -174,6 +175,8 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
             prices.initialize_price_histories(txn)
         if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
             tokens.set_expiry_on_unused_ephemeral_tokens(txn)
+        if cluster.feature_level < CHAMPION_PERIODS <= cmd.level:
+            store_inferred_periods(txn)
     return cmd.level
 
 

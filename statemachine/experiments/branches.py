@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from statemachine import queries, stored_texts
 from statemachine.accounting import usage
+from statemachine.champions.periods import record_champion
 from statemachine.cluster import control as cluster_control
 from statemachine.commands.branches import (
     BranchSpec,
@@ -37,6 +38,7 @@ from statemachine.feature_levels import (
 )
 from statemachine.models import registry as model_registry
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
+from statemachine.schema.champions import PeriodCause
 from statemachine.schema.figures import Spent, Totals
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
@@ -93,6 +95,7 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
         initial_totals = replace(initial_totals, positions_before=positions)
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
+    record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
@@ -196,6 +199,7 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         )
     else:
         champion, model = previous_champion, None
+        record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
     takeover = TakeoverUndoRecord(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
     txn.branches.change(
         key,
@@ -233,9 +237,8 @@ def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, pare
     txn.totals.put(parent, replace(totals, generations=generation))
     txn.models.change(digest, config=parent, generation=generation, seq=txn.next_seq(), status=ModelStatus.CANDIDATE)
     # Keep the promoting gauntlet in the evidence, so that the ratings can correct for the bias of its games.
-    model_registry.promote_model(
-        txn, PromoteModel(parent, digest, previous_champion, replace(evidence, kind="operator", note=note))
-    )
+    promotion = PromoteModel(parent, digest, previous_champion, replace(evidence, kind="operator", note=note))
+    model_registry.promote_model(txn, promotion, PeriodCause.BRANCH_PROMOTION)
 
 
 @handles(TakeBackBranch)
@@ -264,9 +267,8 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
         if is_checked:
             champion_to_restore = _choose_champion_to_restore(txn, parent, takeover.before)
     if champion_to_restore:
-        model_registry.roll_back_champion(
-            txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason)
-        )
+        rollback = RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason)
+        model_registry.roll_back_champion(txn, rollback, PeriodCause.BRANCH_ROLLBACK)
 
     champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     is_still_parent_champion = previous == takeover.champion and not champion_to_restore
@@ -275,6 +277,7 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
             model_registry.demote_champion(txn, branch.branch, txn.state.index.champions[branch.branch])
         # Return the champion to the branch, in its state before the take-over.
         txn.models.put(takeover.champion, replace(takeover.model, kept=txn.models.require(takeover.champion).kept))
+        record_champion(txn, branch.branch, takeover.champion, PeriodCause.BRANCH_ROLLBACK, cmd.reason)
     txn.branches.change(branch.branch, status=takeover.status, taken_over=None, reason=cmd.reason)
     reason = ""
     if champion_deleted:
@@ -338,5 +341,6 @@ def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str])
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
     model_registry.demote_champion(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
+    record_champion(txn, branch, index.champions.get(like, ""), PeriodCause.INHERITED, f"the champion of {like}")
     _mark_branch_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

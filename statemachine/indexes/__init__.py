@@ -49,6 +49,7 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "jobs": self._update_job_indexes,
             "artifacts": self._index_artifact,
             "models": self._index_model,
+            "champion_periods": self._index_champion_period,
             "matches": self._index_match,
             "standings": self._index_standing,
             "gauntlets": self._index_gauntlet,

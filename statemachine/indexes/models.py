@@ -9,6 +9,7 @@ from statemachine.indexes.groups import (
 )
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
+from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
@@ -29,6 +30,8 @@ class ModelIndexes:
         self.models: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: The champion of each config. A branch without its own champion uses the model that it started from.
         self.champions: dict[str, str] = {}
+        #: The number of stored periods as champion in each config.
+        self.champion_period_counts: dict[str, int] = {}
         #: (seq, digest) of each config's models that are awaiting a verdict.
         self.candidates: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Pairwise totals, by config and then by pair key.
@@ -70,6 +73,11 @@ class ModelIndexes:
             del self.champions[old.config]
         if new.status is _CHAMPION:
             self.champions[new.config] = key
+        return False
+
+    def _index_champion_period(self, key: str, old: ChampionPeriod | None, new: ChampionPeriod) -> bool:
+        """Index a new period. Periods are never deleted."""
+        self.champion_period_counts[new.config] = max(new.number, self.champion_period_counts.get(new.config, 0))
         return False
 
     def _index_branch(self, key: str, old: Branch | None, new: Branch) -> bool:

@@ -13,6 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting.usage import config_totals
+from statemachine.champions.periods import record_champion
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
@@ -21,6 +22,7 @@ from statemachine.feature_levels import (
     PROMOTION_OF_REJECTED_MODELS,
     UNGATED_PROMOTION,
 )
+from statemachine.schema.champions import PROMOTION_CAUSES, PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
 from statemachine.state import State, Txn
@@ -90,12 +92,14 @@ def _accept_duplicate_model_from_branch(txn: Txn, model: Model, config: str) -> 
         return False
     if config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
+        record_champion(txn, config, model.digest, PeriodCause.INHERITED)
         return True
     return config in index.champions
 
 
 @handles(PromoteModel)
-def promote_model(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
+def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None) -> dict[str, object]:
+    """Make a model the champion. By default, the kind of the evidence determines the cause of its period."""
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if model.status is ModelStatus.CHAMPION:
@@ -112,6 +116,7 @@ def promote_model(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
     totals = config_totals(txn, cmd.config)
     spent = {} if totals.spent is UNSET else {"spent": totals.spent}
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
+    record_champion(txn, cmd.config, cmd.model, cause or PROMOTION_CAUSES[cmd.evidence.kind], cmd.evidence.note)
     if champion:
         txn.totals.put(cmd.config, replace(totals, promotions=totals.promotions + 1))
     txn.emit(
@@ -195,7 +200,7 @@ def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> Non
 
 
 @handles(RollbackModel)
-def roll_back_champion(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
+def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = PeriodCause.ROLLBACK) -> dict[str, object]:
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if champion == cmd.model:
@@ -216,6 +221,7 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
         )
     demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
+    record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     return {"model": cmd.model, "previous": champion}
 

@@ -26,6 +26,7 @@
     populations config . group           Population          clients, the population-based training controller
     prices      machine name             PriceHistory        joins, the clock, changes of a price
     pinned_templates  name@fingerprint   PinnedTemplate      the start of a test
+    champion_periods  config number      ChampionPeriod      every change of a champion
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -41,6 +42,7 @@ from msgspec import Struct
 
 from statemachine import old_names
 from statemachine.feature_levels import (
+    CHAMPION_PERIODS,
     EXPERIMENT_BRANCHES,
     MATCH_PLANS,
     MODEL_LINEAGE,
@@ -53,6 +55,7 @@ from statemachine.feature_levels import (
 )
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
+from statemachine.schema.champions import ChampionPeriod, champion_period_key
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
@@ -101,6 +104,7 @@ TABLES: dict[str, type[Struct]] = {
     "populations": Population,
     "prices": PriceHistory,
     "pinned_templates": PinnedTemplate,
+    "champion_periods": ChampionPeriod,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -114,6 +118,7 @@ TABLE_LEVELS: dict[str, int] = {
     "populations": POPULATION_TRAINING,
     "prices": PRICE_HISTORY,
     "pinned_templates": TEST_CONDITIONS,
+    "champion_periods": CHAMPION_PERIODS,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -142,5 +147,6 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "branches": attrgetter("spec.branch"),
     "populations": attrgetter("spec.population"),
     "prices": attrgetter("machine"),
+    "champion_periods": lambda row: champion_period_key(row.config, row.number),
     "pinned_templates": attrgetter("name"),
 }

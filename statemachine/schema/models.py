@@ -47,7 +47,7 @@ class Model(Struct, frozen=True, gc=False):
     parent: str = ""
     #: The work item that trained the model.
     work: str = ""
-    #: When the model became champion, or 0 if it never did.
+    #: When the model's latest period as champion started, by promotion or rollback. 0 if it never was champion.
     promoted_at_ms: int = 0
     #: The statistics on which its promotion or rejection was based.
     evidence: Evidence | None = None

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from itertools import pairwise
 from typing import Any
 
 from msgspec import UnsetType
 from msgspec.structs import replace
 
+from statemachine.champions.periods import list_champion_periods
 from statemachine.evaluation.elo import get_config_match_results
 from statemachine.indexes import Indexes, deadlines
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
 from statemachine.schema.branches import BranchStatus
+from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.matches import Match
@@ -37,6 +40,7 @@ def check_step(old: Row | None, new: Row | None) -> None:
         if new.actual in LIVE_JOB and new.times_restarted == old.times_restarted:
             # A restarted program resets its counters.
             assert all(new.counts[k] >= v for k, v in old.counts.items()), "progress went backwards"
+    assert not isinstance(old, ChampionPeriod), "history was rewritten"
     if isinstance(old, Match) and isinstance(new, Match):
         assert (old.result, old.config, old.voided) == (new.result, new.config, "")
 
@@ -47,6 +51,7 @@ def check_rows(state: State) -> None:
     _check_checkpoints(state)
     _check_sums(state)
     _check_models(state)
+    _check_champion_periods(state)
     for table in deadlines.DUE_TIMES:
         _check_deadlines(state, table)
 
@@ -183,6 +188,15 @@ def _check_models(state: State) -> None:
     for key, row in state.branches.items():
         assert key in champions or state.index.champions.get(key, "") == row.model, "a branch lost its champion"
         assert (state.config(key) is not None) is (row.status is BranchStatus.RUNNING), "a branch lost its settings"
+
+
+def _check_champion_periods(state: State) -> None:
+    """Check that each config's history, stored or inferred, is in order and ends with its champion."""
+    for config, periods in list_champion_periods(state, {*state.index.models, *state.index.champions}).items():
+        assert (periods[-1].model if periods else "") == state.index.champions.get(config, ""), "a period is missing"
+        for earlier, later in pairwise(periods):
+            assert earlier.started_at_ms <= later.started_at_ms
+            assert earlier.model != later.model
 
 
 def _check_deadlines(state: State, table: str) -> None:

@@ -14,6 +14,7 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import PinTemplate, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import StartSearch
@@ -22,7 +23,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.machine import StateMachine
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
-from statemachine.types import Dimension, Format, Scope, VoterInfo
+from statemachine.types import Dimension, Evidence, Format, Scope, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -49,7 +50,7 @@ from tests.support.state_machine import send_heartbeats as heartbeat
 def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
     cluster = given(
-        RaiseFeatureLevel(4),
+        RaiseFeatureLevel(5),
         define_template(),
         define_game_config(),
         join_node("a", gpus=1),
@@ -112,6 +113,7 @@ def damage(data: bytes) -> str:
 def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster = busy()
     cluster.apply_steps(PinTemplate("run", "square8_2p"))
+    cluster.apply_steps(PromoteModel("square8_2p", digest_of("m"), "", Evidence("initial")))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {
@@ -119,7 +121,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     }
     assert (machine.index, machine.term, machine.chain) == (cluster.index, 1, cluster.machine.chain)
     assert head.rows == {name: len(rows) for name, rows in cluster.state.tables.items()}
-    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), 4)
+    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), 5)
 
 
 def test_a_row_is_kept_under_the_key_it_knows():

@@ -1,0 +1,58 @@
+"""Stores and reads the periods in which models were champion. Periods are only appended, never changed or deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from statemachine.champions.inference import infer_champion_periods
+from statemachine.feature_levels import CHAMPION_PERIODS
+from statemachine.schema.champions import ChampionPeriod, PeriodCause, champion_period_key
+from statemachine.schema.figures import Spent
+from statemachine.state import State, Txn
+
+
+def record_champion(txn: Txn, config: str, digest: str, cause: PeriodCause, reason: str = "") -> None:
+    """Start a period with this champion, unless the config's current period already has it.
+
+    Every transition that changes `index.champions` must call this function. `digest` is empty for no champion.
+    """
+    if not txn.cluster.supports(CHAMPION_PERIODS):
+        return
+    current = next(iter_stored_periods_newest_first(txn.state, config), None)
+    current_digest = current.model if current else ""
+    if digest == current_digest:
+        return
+    totals = txn.totals.get(config)
+    period = ChampionPeriod(
+        config=config,
+        number=current.number + 1 if current else 1,
+        model=digest,
+        generation=txn.models.require(digest).generation if digest else 0,
+        started_at_ms=txn.now_ms,
+        cause=cause,
+        reason=reason,
+        spent=(totals and totals.spent) or Spent(),
+    )
+    txn.champion_periods.put(champion_period_key(config, period.number), period)
+
+
+def store_inferred_periods(txn: Txn) -> None:
+    """Store the history from below feature level 5, before more of the events that show it are deleted."""
+    index = txn.state.index
+    configs = sorted({*index.models, *index.champions})
+    for periods in infer_champion_periods(txn.state, configs).values():
+        for period in periods:
+            txn.champion_periods.put(champion_period_key(period.config, period.number), period)
+
+
+def iter_stored_periods_newest_first(state: State, config: str) -> Iterator[ChampionPeriod]:
+    """Yield a config's stored periods, starting with the current one. There are none below feature level 5."""
+    for number in range(state.index.champion_period_counts.get(config, 0), 0, -1):
+        yield state.champion_periods[champion_period_key(config, number)]
+
+
+def list_champion_periods(state: State, configs: Collection[str]) -> dict[str, list[ChampionPeriod]]:
+    """Return the periods of each config, oldest first. Below feature level 5, this scans the retained events."""
+    if not state.cluster.supports(CHAMPION_PERIODS):
+        return infer_champion_periods(state, configs)
+    return {config: list(iter_stored_periods_newest_first(state, config))[::-1] for config in configs}
