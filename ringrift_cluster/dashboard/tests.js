@@ -4,6 +4,7 @@ import { h, table } from "./dom.js";
 import { post } from "./api.js";
 import { withParams } from "./address.js";
 import { GAMES_AXIS, chart, sprtBar } from "./chart.js";
+import { conditionsSection } from "./conditions.js";
 import { artifactButton } from "./download.js";
 import { abTestTitle } from "./experiments.js";
 import { gatingTitle, score } from "./gauntlets.js";
@@ -20,10 +21,10 @@ const formatLlr = ({ llr, lower, upper }) => `${signed(llr, 2)} (${signed(lower,
 const verdict = (status) => h("span", { class: `verdict ${status}` }, status);
 
 /** Return the fields that the views show for a gating match, in the form that they share with an A/B test. */
-const fromGatingMatch = (match, { readings, names }) => ({
+const fromGatingMatch = (match, { readings, names, conditions }) => ({
   ...readings[match.spec.gauntlet], id: match.spec.gauntlet, kind: "gating", title: gatingTitle(match, names), config: match.spec.config, status: match.status,
   counts: score(match.tally), maxGames: match.spec.cap_games, sprt: readings[match.spec.gauntlet], description: match.evidence?.note,
-  players: [match.spec.candidate, match.spec.opponent], names, startedMs: match.started_at_ms, finishedMs: match.finished_at_ms,
+  players: [match.spec.candidate, match.spec.opponent], names, startedMs: match.started_at_ms, finishedMs: match.finished_at_ms, conditions: conditions?.[match.spec.gauntlet],
 });
 
 const fromAbTest = (abTest) => ({
@@ -128,6 +129,7 @@ function drawTest(_, { test, history, files }, params) {
         [test.kind === "gating" ? "Gating match" : "A/B test", test.id],
       ])),
     historyCharts(history, test),
+    conditionsSection(test.conditions, "h2"),
     h("div", { class: "two part" }, pairsSection(history.pairs), gamesSection(test, files, params)),
   ];
 }

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { post, read } from "./api.js";
+import { conditionsSection } from "./conditions.js";
 import { hasScope } from "./polling.js";
 import { join, number, shortenDigests, signed } from "./text.js";
 
@@ -37,6 +38,7 @@ export async function tournamentDialog(id, actionForm) {
         h("h3", null, section ? `${section[0].toUpperCase()}${section.slice(1)}` : "Matches"),
         h("div", { class: "bracket", tabindex: 0, role: "region", "aria-label": `Matches ${section}` }, columns.map((column) => h("ol", null, column.map((match) => matchItem(match, playerName))))),
       ]),
+      conditionsSection(tournament.conditions, "h3"),
       hasScope("submit") && tournament.status === "running" && actionForm("Cancel", (reason) => post("tournament/cancel", { tournament_id: id, reason }), { danger: true }),
     ],
   };

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import Scalar, View
+from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
 from statemachine.types import GauntletId, Short, Text
@@ -93,6 +94,8 @@ class AbTest(Struct, frozen=True):
     #: The totals of the other counts that the evaluation program reported, such as crashes, over the work items that
     #: are still retained. Only the status of a single test has them.
     counts: dict[str, int] = {}
+    #: The conditions of all games. Null if the test started below feature level 5, and follows the current settings.
+    conditions: PlayingConditions | None = None
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):

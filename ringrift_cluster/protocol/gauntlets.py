@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter, PlanReason
 from ringrift_cluster.protocol.models import ModelName
 from statemachine.schema.gauntlets import Gauntlet
@@ -88,3 +89,5 @@ class GauntletList(Struct, frozen=True):
     readings: dict[str, Statistic] = {}
     #: The short display name, such as `g12`, of each model in these gauntlets, by sha256.
     names: dict[str, str] = {}
+    #: The conditions of each gauntlet, by gauntlet ID. Null if the gauntlet started below feature level 5.
+    conditions: dict[str, PlayingConditions | None] = {}

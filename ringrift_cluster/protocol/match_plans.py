@@ -4,20 +4,26 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ringrift_cluster.protocol.base import Cursor, GameConfigSelector
-from statemachine.types import Count, Id, Priority, Text
+from ringrift_cluster.protocol.base import Cursor, GameConfigSelector, Scalar
+from statemachine.types import Count, Id, Priority, Short, Text
 
 PlanReason = Annotated[str, Meta(max_length=200)]
 
 
 class NewPlan(GameConfigSelector, frozen=True, kw_only=True):
-    """The game config and the priority of a new tournament or A/B test."""
+    """The game config, the priority and the conditions of a new tournament or A/B test."""
 
     #: The priority of the evaluation jobs. Default: slightly below the priority of gating matches.
     priority: Priority | None = None
     description: Text = ""
+    #: Parameters of the evaluation program for these games only, such as the time control or the book. A value that
+    #: selects code requires the admin scope. Requires feature level 5.
+    params: Annotated[dict[Short, Scalar], Meta(max_length=64)] | UnsetType = UNSET
+    #: The code version that provides the referee and the book, as a commit or digest prefix. Default: the selected
+    #: version. Any other version requires the admin scope. Requires feature level 5.
+    referee: Short | UnsetType = UNSET
 
 
 class PlanFilter(Cursor, frozen=True, kw_only=True):

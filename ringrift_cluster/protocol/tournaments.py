@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from statemachine.types import GauntletId, Id, Text
 
@@ -40,6 +41,8 @@ class TournamentStarted(Struct, frozen=True):
     format: str
     players: list[str]
     index: int
+    #: The conditions of all games. Null if the tournament started below feature level 5.
+    conditions: PlayingConditions | None = None
 
 
 class MatchView(Struct, frozen=True):
@@ -103,6 +106,8 @@ class Tournament(Struct, frozen=True):
     matches: list[MatchView]
     standings: list[Place]
     names: dict[str, str]
+    #: The conditions of all games. Null if the tournament started below feature level 5.
+    conditions: PlayingConditions | None = None
 
 
 class TournamentQuery(View, frozen=True, kw_only=True):
@@ -126,6 +131,8 @@ class TournamentLine(Struct, frozen=True):
     description: str = ""
     #: The short display name of the winner, such as `g12`.
     winner_name: str = ""
+    #: The conditions of all games. Null if the tournament started below feature level 5.
+    conditions: PlayingConditions | None = None
 
 
 class TournamentList(Struct, frozen=True):

@@ -22,6 +22,8 @@ class PinnedTemplate(Struct, frozen=True, gc=False):
     value: str
     #: The digest of the code version, or empty if the template names no project.
     version: str
+    #: The Git revision of that version, which remains known after the project has dropped the version.
+    revision: str
 
 
 class Conditions(Struct, frozen=True, gc=False):

@@ -27,9 +27,12 @@ def build_pinned_template(state: State, name: str, config: str, version: str = "
     setting = state.settings.get(f"template/{name}")
     if setting is None:
         return None
-    version = version or project_versions.version_for_new_job(state, state.template(name), config) or ""
+    template = state.template(name)
+    version = version or project_versions.version_for_new_job(state, template, config) or ""
     fingerprint = hashlib.sha256(f"{version} {setting.value}".encode()).hexdigest()[:FINGERPRINT_LENGTH]
-    return PinnedTemplate(f"{name}@{fingerprint}", name, setting.value, version)
+    listed_version = project_versions.find_project_version_of_job(state, template, version)
+    revision = listed_version.revision() if listed_version is not None else ""
+    return PinnedTemplate(f"{name}@{fingerprint}", name, setting.value, version, revision)
 
 
 def pin_template(txn: Txn, name: str, config: str, version: str = "") -> str:

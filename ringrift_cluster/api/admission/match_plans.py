@@ -11,14 +11,16 @@ from msgspec import Struct, structs
 
 from executors.engines.version_players import extract_build_digest_prefix
 from executors.text.suggestions import find_similar_names, similar_ids_hint
+from ringrift_cluster.api.admission.conditions import build_condition_overrides, build_conditions_view
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event
 from ringrift_cluster.protocol.base import Outcome, View
+from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
+from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2, StartPlan3
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
@@ -41,6 +43,7 @@ class MatchPlanDisplayData(Struct, frozen=True):
     #: Short display name of each player.
     names: dict[str, str]
     running_jobs: int
+    conditions: PlayingConditions | None
 
 
 async def start_tournament_or_abtest(
@@ -71,6 +74,9 @@ async def start_tournament_or_abtest(
             raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
         participants, note = tuple(players), body.description
         spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **extra_fields)
+        if body.params or body.referee:
+            overrides = build_condition_overrides(state, roster.require_config(), participants, body)
+            return StartPlan3(**structs.asdict(spec), sprt=sprt, options=roster.options, overrides=overrides)
         return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options) if sprt or roster.options else spec
 
     command = await read_state(call, build_start_command)
@@ -140,7 +146,9 @@ def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlan
         running_jobs = sum(
             state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
         )
-        plan_rows.append(MatchPlanDisplayData(plan, dict(get_plan_results(state, plan.spec.plan)), names, running_jobs))
+        results = dict(get_plan_results(state, plan.spec.plan))
+        conditions = build_conditions_view(state, plan)
+        plan_rows.append(MatchPlanDisplayData(plan, results, names, running_jobs, conditions))
     return plan_rows
 
 

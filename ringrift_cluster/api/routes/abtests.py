@@ -151,6 +151,7 @@ def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
         running_jobs=plan_rows.running_jobs,
         started_at_ms=plan.started_at_ms,
         finished_at_ms=plan.finished_at_ms,
+        conditions=plan_rows.conditions,
     )
 
 

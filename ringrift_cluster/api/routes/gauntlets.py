@@ -8,6 +8,7 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
+from ringrift_cluster.api.admission.conditions import build_conditions_view
 from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
@@ -138,7 +139,8 @@ def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> Gauntle
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
     readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
-    return GauntletList(gauntlets, after, readings, build_model_display_names(state, models, None))
+    conditions = {gauntlet.spec.gauntlet: build_conditions_view(state, gauntlet) for gauntlet in gauntlets}
+    return GauntletList(gauntlets, after, readings, build_model_display_names(state, models, None), conditions)
 
 
 def _find_gauntlet(state: State, name: str) -> Gauntlet:

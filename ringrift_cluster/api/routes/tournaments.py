@@ -8,6 +8,7 @@ from fastapi import APIRouter
 from msgspec import structs
 
 from executors.engines.player_options import rejoin_players_with_options
+from ringrift_cluster.api.admission.conditions import build_conditions_view
 from ringrift_cluster.api.admission.match_plans import (
     MatchPlanDisplayData,
     cancel_tournament_or_abtest,
@@ -70,7 +71,9 @@ async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> Tour
     command, outcome = await start_tournament_or_abtest(
         call, body, body.tournament_id, player_names, plan_format, body.games, rounds=body.rounds
     )
-    return TournamentStarted(command.plan, outcome.result["status"], plan_format, [*command.players], outcome.index)
+    plan_rows = await read_tournament_or_abtest(call, command.plan, tests=False)
+    status = outcome.result["status"]
+    return TournamentStarted(command.plan, status, plan_format, [*command.players], outcome.index, plan_rows.conditions)
 
 
 @router.get("/tournament/bracket", dependencies=[READ])
@@ -102,6 +105,7 @@ def _build_tournament_view(plan_rows: MatchPlanDisplayData, elo: dict[str, tuple
         matches=[build_match_view(pairing) for pairing in reading.meetings],
         standings=[_build_standing_view(line, *elo.get(line.player, (None, None))) for line in reading.table],
         names=plan_rows.names,
+        conditions=plan_rows.conditions,
     )
 
 
@@ -184,6 +188,7 @@ def _summarize_tournament(state: State, plan: Plan) -> TournamentLine:
         plan.reason,
         spec.note,
         winner_name,
+        build_conditions_view(state, plan),
     )
 
 

@@ -8,6 +8,13 @@ from typing import Annotated
 from msgspec import UNSET, UnsetType
 
 from executors.text import numbers
+from ringrift_cluster.cli.commands.conditions import (
+    ConditionParams,
+    Referee,
+    format_conditions,
+    parse_condition_params,
+    warn_if_project_file_differs,
+)
 from ringrift_cluster.cli.commands.downloads import download_ab_test_games
 from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Group
@@ -67,8 +74,14 @@ def start_ab_test(
     ] = 0.95,
     test_id: Annotated[str | None, Option("--id", help="Test ID. Reusing an ID does not start a second test.")] = None,
     description: Annotated[str, Option(help="Purpose of the test.")] = "",
+    param: ConditionParams = None,
+    referee: Referee = "",
 ) -> None:
-    """Measure the Elo difference between two players."""
+    """Measure the Elo difference between two players.
+
+    The test keeps the parameters, the book and the referee with which it starts.
+    """
+    params = parse_condition_params(param)
     if sprt is not None and (fixed or elo is not None):
         raise fail(f"--sprt cannot be combined with {'--fixed' if fixed else '--elo'}; remove one of them.", EXIT_USAGE)
     bounds = _parse_sprt_option(sprt, round(1 - confidence, 3), normalized=normalized)
@@ -86,8 +99,12 @@ def start_ab_test(
         sprt=bounds,
         confidence_threshold=confidence,
         description=description,
+        params=params,
+        referee=referee or UNSET,
     )
-    call.emit(call.client.abtest_start(request), _format_ab_test_start_message)
+    test = call.client.abtest_start(request)
+    call.emit(test, _format_ab_test_start_message)
+    warn_if_project_file_differs(call.client, config, test.conditions)
 
 
 def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:
@@ -137,6 +154,7 @@ def _format_ab_test_details(value: AbTest) -> Iterable[Printable]:
     yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}{jobs}"
     if value.description:
         yield value.description
+    yield from format_conditions(value.conditions, value.status)
     yield f"{a} against {b}: {value.wins_a} won, {value.draws} drawn, {value.wins_b} lost"
     if value.games:
         level = f"{100 * value.confidence:.3g} %"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import Annotated
 
+from ringrift_cluster.cli.commands.conditions import format_conditions
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, fetch_all_pages
@@ -82,7 +84,11 @@ def show_gauntlet(
     for page in fetch_all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
-            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _build_table_cell_formatters(page))
+            conditions = page.conditions.get(gauntlet_id)
+            response = GauntletList(rows, "", readings, page.names, {gauntlet_id: conditions})
+            call.emit_list(response, COLUMNS, _build_table_cell_formatters(page))
+            if not call.as_json:
+                call.emit(conditions, partial(format_conditions, status=rows[0].status))
             # Nodes of earlier releases have no history route.
             with suppress(NotFound):
                 if not call.as_json:

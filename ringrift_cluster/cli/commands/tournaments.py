@@ -5,6 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Annotated
 
+from msgspec import UNSET
+
+from ringrift_cluster.cli.commands.conditions import (
+    ConditionParams,
+    Referee,
+    format_conditions,
+    parse_condition_params,
+    warn_if_project_file_differs,
+)
 from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
@@ -48,8 +57,14 @@ def start_tournament(
         str | None, Option("--id", help="Tournament ID. Repeating an ID does not start another tournament.")
     ] = None,
     description: Annotated[str, Option(help="Description of the tournament.")] = "",
+    param: ConditionParams = None,
+    referee: Referee = "",
 ) -> None:
-    """Start a tournament of 2 to 256 players."""
+    """Start a tournament of 2 to 256 players.
+
+    The tournament keeps the parameters, the book and the referee with which it starts.
+    """
+    params = parse_condition_params(param)
     request = NewTournament(
         tournament_id=tournament_id,
         config=config,
@@ -58,8 +73,12 @@ def start_tournament(
         games=games,
         rounds=rounds,
         description=description,
+        params=params,
+        referee=referee or UNSET,
     )
-    call.emit(call.client.tournament_start(request), _format_tournament_start_message)
+    tournament = call.client.tournament_start(request)
+    call.emit(tournament, _format_tournament_start_message)
+    warn_if_project_file_differs(call.client, config, tournament.conditions)
 
 
 def _format_tournament_start_message(value: TournamentStarted) -> Iterable[Printable]:
@@ -93,6 +112,7 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
     yield f"{value.tournament_id} ({value.format}, {value.config}) is {value.status}{result}; {progress}"
     if value.description:
         yield value.description
+    yield from format_conditions(value.conditions, value.status)
     yield ""
     yield Table.from_objects(
         value.standings,

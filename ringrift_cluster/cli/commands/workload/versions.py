@@ -9,9 +9,11 @@ from typing import Annotated
 
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_time_ago
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.projects import checkout_files, setting_changes
@@ -93,7 +95,7 @@ def select_code_version(
 ) -> None:
     """Select the code version that new jobs run.
 
-    Use this command to roll back to an older version. Running jobs keep their code version.
+    Use this command to roll back to an older version. Running jobs and tests keep their code version.
     """
     try:
         selection = call.client.select_version(version, project)
@@ -103,6 +105,11 @@ def select_code_version(
             raise
         selection = call.client.select_version(commit, project)
     call.emit(selection, _format_selected_version)
+    if not call.as_json and selection.previous != selection.version.digest:
+        settings = {row.name: row for row in call.client.settings().settings if row.version}
+        configs = setting_changes.list_project_game_configs(settings, selection.project)
+        for note in describe_running_tests(call.client, configs):
+            print_text(note)
 
 
 def _format_selected_version(value: Selected) -> Iterable[Printable]:
