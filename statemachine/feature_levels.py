@@ -221,3 +221,7 @@ VERDICT_WITHDRAWAL = 5
 TEST_CONDITIONS = 5
 #: Every period in which a model is champion is stored. Raising the level stores the periods that are still known.
 CHAMPION_PERIODS = 5
+#: A player can be a model together with a code version, whose directory the evaluation command receives.
+MODELS_WITH_CODE_VERSIONS = 5
+#: A code version can have commands that build its engine with a model.
+MODEL_BUILDS = 5

@@ -132,7 +132,9 @@ class Agent:
         )
         self._subscribe_to_events()
         if resources.store.projects is not None:
-            resources.store.projects.protect_versions_in_use(self.runners.list_code_versions_in_use)
+            resources.store.projects.protect_builds_in_use(
+                self.runners.list_code_versions_in_use, self.runners.list_models_in_use
+            )
 
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)

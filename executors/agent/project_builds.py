@@ -4,6 +4,8 @@
     <data>/projects/NAME/build    the build's job directory: shim instructions, logs and exit record
     <data>/projects/NAME/ready    written last; if missing, the version is rebuilt; its mtime is the time of last use
 
+A version that is built with a model has its own directory, whose NAME starts with the NAME of the version.
+
 A build runs under a shim like a job, so no build process is left running if the node stops or crashes.
 """
 
@@ -15,17 +17,18 @@ import logging
 import os
 import shutil
 import sys
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from concurrent.futures import Executor
 from functools import partial
 from pathlib import Path
+from typing import Any
 from zlib import crc32
 
 import msgspec
 from msgspec import Struct
 
-from executors.jobs import project_build, secrets_file
-from executors.jobs.project_build import BuildFailed
+from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
+from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
 from executors.process import control as process_control
@@ -43,11 +46,18 @@ log = logging.getLogger(__name__)
 
 #: Timeout for one build.
 BUILD_TIMEOUT_S = 3_600.0
+_TIMED_OUT = f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
 #: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
 LEASE_S, RENEW_S = 120.0, 10.0
 DELETED_SUFFIX = ".gone"
 #: Shorter values in `program_env_file`, such as `1`, are not masked in build errors.
 MIN_SECRET_CHARS = 6
+#: Number of builds with a model that a node keeps. It is exceeded only while jobs use more.
+MAX_MODEL_BUILDS = 16
+#: Maximum number of lines of a failed build's log that its jobs show.
+MAX_LOG_LINES = 10_000
+
+FetchFile = Callable[[], Awaitable[Path]]
 
 
 class CompletedBuildMarker(Struct, frozen=True):
@@ -55,6 +65,8 @@ class CompletedBuildMarker(Struct, frozen=True):
 
     digest: str
     size_bytes: int
+    #: The digest of the model that the version was built with, if any.
+    model: str = ""
 
 
 class ProjectBuildCache:
@@ -77,6 +89,7 @@ class ProjectBuildCache:
         self._disk_floor = disk_floor
         self._program_env_file = program_env_file
         self._list_versions_in_use: Callable[[], Collection[str]] = frozenset
+        self._list_models_in_use: Callable[[], Collection[str]] = frozenset
         self._build_lock = asyncio.Lock()
         self._build_tasks: dict[str, asyncio.Task[Path]] = {}
         #: Completed builds, by directory name.
@@ -85,15 +98,18 @@ class ProjectBuildCache:
     @property
     def built_version_digests(self) -> set[str]:
         """The digests of the code versions that are built and ready for jobs."""
-        return {build.digest for build in self._ready.values()}
+        return {build.digest for build in self._ready.values() if not build.model}
 
     @property
     def size_bytes(self) -> int:
         return sum(build.size_bytes for build in self._ready.values())
 
-    def protect_versions_in_use(self, list_versions: Callable[[], Collection[str]]) -> None:
-        """Never delete the versions whose digests, or digest prefixes, `list_versions` returns."""
+    def protect_builds_in_use(
+        self, list_versions: Callable[[], Collection[str]], list_models: Callable[[], Collection[str]]
+    ) -> None:
+        """Never delete the listed versions, or their builds with the listed models. Versions may be prefixes."""
         self._list_versions_in_use = list_versions
+        self._list_models_in_use = list_models
 
     def load_completed_builds(self) -> None:
         """Load the builds that earlier processes of this node completed. Blocking."""
@@ -102,20 +118,52 @@ class ProjectBuildCache:
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=CompletedBuildMarker)
 
-    async def get_or_build_version(
-        self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str = ""
-    ) -> Path:
+    async def get_or_build_version(self, version: ProjectVersion, fetch: FetchFile, python: str = "") -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
 
         `fetch` returns the path of the version's archive. `python` is the jobs' interpreter, if the build creates none
         and it is not the node's own. Raises BuildFailed, TreeArchiveError, OSError and any exception from `fetch`.
         """
-        name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
+        name = _format_version_build_name(version)
+        tree = self._root / name / "tree"
+        arguments = (project_build.__name__, str(tree), version.python, python, *version.build)
+
+        def unpack_version(archive: Path) -> None:
+            packed_tree.unpack_source_tree(archive, tree)
+
+        return await self._share_build(
+            name, partial(self._build_unless_ready, name, version, "", fetch, unpack_version, arguments)
+        )
+
+    async def get_or_build_with_model(
+        self, version: ProjectVersion, fetch: FetchFile, python: str, model: str, fetch_model: FetchFile
+    ) -> Path:
+        """Like `get_or_build_version`, but return the directory that was built with the model of this digest.
+
+        A version without `model_build` has one directory for all models.
+        """
+        if not version.model_build:
+            return await self.get_or_build_version(version, fetch, python)
+        commands_checksum = crc32(msgspec.json.encode(version.model_build))
+        name = f"{_format_version_build_name(version)}-{model[:16]}-{commands_checksum:08x}"
+        folder = self._root / name
+        arguments = (model_build.__name__, str(folder), *version.model_build)
+
+        async def build_version_and_model() -> Path:
+            # A finished build needs the version too, because it links to the version's Python environment.
+            version_tree = await self.get_or_build_version(version, fetch, python)
+            prepare = partial(model_build.prepare_model_build, folder, version, version_tree)
+            tree = await self._build_unless_ready(name, version, model, fetch_model, prepare, arguments)
+            await self._delete_surplus_model_builds()
+            return tree
+
+        return await self._share_build(name, build_version_and_model)
+
+    async def _share_build(self, name: str, build: Callable[[], Coroutine[Any, Any, Path]]) -> Path:
+        """Wait for a build, and start it unless it is running. The build continues if the caller is cancelled."""
         build_task = self._build_tasks.get(name)
         if build_task is None:
-            build_task = self._build_tasks[name] = asyncio.create_task(
-                self._fetch_and_build_code_version(name, version, fetch, python), name=f"build of {name}"
-            )
+            build_task = self._build_tasks[name] = asyncio.create_task(build(), name=f"build of {name}")
             build_task.add_done_callback(partial(self._on_build_done, name))
         return await asyncio.shield(build_task)
 
@@ -124,31 +172,38 @@ class ProjectBuildCache:
         if not build_task.cancelled() and (error := build_task.exception()) is not None:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
-    async def _fetch_and_build_code_version(
-        self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str
+    async def _build_unless_ready(
+        self,
+        name: str,
+        version: ProjectVersion,
+        model: str,
+        fetch: FetchFile,
+        prepare: Callable[[Path], None],
+        arguments: Sequence[str],
     ) -> Path:
+        """Return a build's tree. To build it, pass the fetched file to `prepare` and run `python -m ARGUMENTS`."""
         folder = self._root / name
         if name not in self._ready or not await run_in_thread_pool(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
             await fetch()  # Download while other versions are being built.
             async with self._build_lock:
-                packed = await fetch()  # The archive may have been evicted in the meantime.
+                source = await fetch()  # The file may have been evicted in the meantime.
                 await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
                 try:
-                    await run_in_thread_pool(self._disk, packed_tree.unpack_source_tree, packed, folder / "tree")
-                    await self._run_build_command(folder, version, python)
+                    await run_in_thread_pool(self._disk, prepare, source)
+                    await self._run_build_command(folder, arguments)
                     self._ready[name] = await run_in_thread_pool(
-                        self._disk, _validate_build_and_mark_ready, folder, version
+                        self._disk, _validate_build_and_mark_ready, folder, version, model
                     )
                 except (BuildFailed, TreeArchiveError, OSError):
-                    # Keep the build log until the next attempt.
-                    await run_in_thread_pool(self._disk, remove_tree, folder / "tree")
+                    # Keep a version's build log until the next attempt. Failed builds of models would accumulate.
+                    await run_in_thread_pool(self._disk, remove_tree, folder if model else folder / "tree")
                     raise
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
         await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
-    async def _run_build_command(self, folder: Path, version: ProjectVersion, python: str) -> None:
+    async def _run_build_command(self, folder: Path, arguments: Sequence[str]) -> None:
         """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
         build_dir, clock = folder / "build", self._clock
         base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
@@ -156,11 +211,10 @@ class ProjectBuildCache:
         try:
             secrets = await run_in_thread_pool(self._disk, secrets_file.read_secrets_file, env_file) if env_file else {}
         except InvalidTextError as error:
-            raise BuildFailed(str(error)) from error
-        arguments = str(folder / "tree"), version.python, python, *version.build
+            raise BuildFailedOnNode(str(error)) from error
         order = ShimJobSpec(
             # Run outside the project directory, whose package names may shadow the node's own packages.
-            argv=(sys.executable, "-m", project_build.__name__, *arguments),
+            argv=(sys.executable, "-m", *arguments),
             env={**base_env, "RINGRIFT_JOB_DIR": str(build_dir)},
             cwd=str(build_dir),
             nice=19,
@@ -186,21 +240,42 @@ class ProjectBuildCache:
                 await run_in_thread_pool(
                     self._disk, process_control.kill_shim_and_job, process, build_dir, self._boot_id
                 )
-        exit_record = await run_in_thread_pool(self._disk, shim_client.read_exit_record, build_dir)
-        if abort_reason:
-            raise BuildFailed(f"the build was stopped: {abort_reason}; see {build_dir}/stdout.log for its output")
-        if exit_record is None or exit_record.code or exit_record.signal:
-            stderr = await run_in_thread_pool(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
-            # The message is stored in the cluster state, which every reader can see.
-            for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
-                if len(value) >= MIN_SECRET_CHARS:
-                    stderr = stderr.replace(value, f"${name}")
-            raise BuildFailed(stderr.strip() or "the build was killed")
+        failure = await run_in_thread_pool(self._disk, self._diagnose_build, build_dir, abort_reason, secrets)
+        if failure is not None:
+            raise failure
+
+    def _diagnose_build(self, build_dir: Path, abort_reason: str, secrets: Mapping[str, str]) -> BuildFailed | None:
+        """Return the failure of a build that has ended, or None if it succeeded. Blocking."""
+        exit_record = shim_client.read_exit_record(build_dir)
+        if not abort_reason and exit_record is not None and not exit_record.code and not exit_record.signal:
+            return None
+        # The message is stored in the cluster state, which every reader can see.
+        message = _mask_secrets(logs.tail_file(build_dir, "stderr", MAX_LOG_LINES).strip(), secrets)
+        build_log = _mask_secrets(logs.tail_file(build_dir, "stdout", MAX_LOG_LINES), secrets)
+        # A compiler deletes its partial output, so the disk may have space again.
+        disk_problem = self._describe_disk_shortage() or build_errors.find_disk_error(message + build_log)
+        failure: BuildFailed
+        if disk_problem:
+            failure = BuildFailedOnNode(f"the build ran out of disk space ({disk_problem}); free up space on the node")
+        elif abort_reason:
+            last_lines = build_log.splitlines()[-error_summary.MAX_LINES :]
+            message = "\n".join([f"the build was stopped: {abort_reason}", *last_lines])
+            kind = BuildFailed if abort_reason == _TIMED_OUT else BuildFailedOnNode
+            failure = kind(build_errors.shorten_build_error(message, error_summary.MAX_CHARS))
+        elif message:
+            failure = BuildFailed(message)
+        else:
+            failure = BuildFailedOnNode("the build was killed")
+        failure.log = build_log
+        return failure
 
     def _find_reason_to_abort_build(self, deadline_s: float) -> str:
         """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
         if self._clock.boot_s() >= deadline_s:
-            return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
+            return _TIMED_OUT
+        return self._describe_disk_shortage()
+
+    def _describe_disk_shortage(self) -> str:
         usage = shutil.disk_usage(self._root)
         return self._disk_floor.describe_disk_shortage(usage.free, usage.total)
 
@@ -214,24 +289,47 @@ class ProjectBuildCache:
         remove_tree(folder)
 
     async def delete_unused_builds(self, unused_s: float = 0.0) -> int:
-        """Delete the versions that no job has used for `unused_s` seconds, and return how many were deleted."""
-        if not self._root.exists():
-            return 0
-        to_delete = []
-        in_use = self._list_versions_in_use()
+        """Delete the builds that no job has used for `unused_s` seconds, and return how many were deleted."""
         cutoff_s = self._clock.wall_ms() / 1000 - unused_s
-        for path in list(self._root.iterdir()):
+        return await self._delete_builds([path for used_s, path in self._list_unused_builds() if used_s <= cutoff_s])
+
+    async def _delete_surplus_model_builds(self) -> None:
+        """Delete the least recently used builds with a model, so that `MAX_MODEL_BUILDS` remain."""
+        names = {name for name, build in self._ready.items() if build.model}
+        surplus_count = len(names) - MAX_MODEL_BUILDS
+        if surplus_count > 0:
+            unused_paths = [path for _, path in self._list_unused_builds() if path.name in names]
+            await self._delete_builds(unused_paths[:surplus_count])
+
+    def _list_unused_builds(self) -> list[tuple[float, Path]]:
+        """Return the time of last use and the directory of each build that no job or build needs, oldest first."""
+        if not self._root.exists():
+            return []
+        versions_in_use = tuple(self._list_versions_in_use())
+        models_in_use = {"", *self._list_models_in_use()}
+        unused_builds = []
+        for path in self._root.iterdir():
+            # The prefix also matches the version from which a running build with a model copies its files.
+            if any(name.startswith(path.name) for name in self._build_tasks):
+                continue
             build = self._ready.get(path.name)
-            if path.name in self._build_tasks or (build is not None and build.digest.startswith(tuple(in_use))):
+            if build is not None and build.digest.startswith(versions_in_use) and build.model in models_in_use:
                 continue
             with contextlib.suppress(OSError):
                 last_use_marker = path / "ready" if build else path
-                if last_use_marker.stat().st_mtime <= cutoff_s:
-                    # Rename immediately, so that a job that arrives during the deletion rebuilds the version.
-                    to_delete.append(
-                        path if path.suffix == DELETED_SUFFIX else path.rename(path.with_suffix(DELETED_SUFFIX))
-                    )
-                    self._ready.pop(path.name, None)
+                unused_builds.append((last_use_marker.stat().st_mtime, path))
+        return sorted(unused_builds)
+
+    async def _delete_builds(self, paths: Sequence[Path]) -> int:
+        """Delete the directories of builds, and return how many were deleted."""
+        to_delete = []
+        for path in paths:
+            with contextlib.suppress(OSError):
+                # Rename immediately, so that a job that arrives during the deletion repeats the build.
+                to_delete.append(
+                    path if path.suffix == DELETED_SUFFIX else path.rename(path.with_suffix(DELETED_SUFFIX))
+                )
+                self._ready.pop(path.name, None)
         for path in to_delete:
             await run_in_thread_pool(self._disk, self._kill_and_delete_build, path)
         return len(to_delete)
@@ -244,12 +342,23 @@ class ProjectBuildCache:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion) -> CompletedBuildMarker:
+def _format_version_build_name(version: ProjectVersion) -> str:
+    return f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
+
+
+def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:
+    for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
+        if len(value) >= MIN_SECRET_CHARS:
+            text = text.replace(value, f"${name}")
+    return text
+
+
+def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion, model: str) -> CompletedBuildMarker:
     """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):
         raise BuildFailed(f"the build did not create the executable {version.python}")
-    sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(tree) for name in names)
-    marker = CompletedBuildMarker(version.digest, sum(sizes))
+    sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(folder) for name in names)
+    marker = CompletedBuildMarker(version.digest, sum(sizes), model)
     write_atomically(folder / "ready", msgspec.json.encode(marker))
     return marker

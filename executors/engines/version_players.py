@@ -2,6 +2,7 @@
 
 SHA256@version:1a2b3c4d5e6f   a model that is run by the `[play]` command of the version
 build:1a2b3c4d5e6f            the version itself, whose built directory the evaluation command receives
+SHA256@build:1a2b3c4d5e6f     a model with that version; the evaluation command receives the model and the directory
 """
 
 from __future__ import annotations
@@ -39,8 +40,21 @@ def format_code_version_player_name(version: str) -> str:
 
 
 def extract_build_digest_prefix(participant: str) -> str:
-    """Return the digest prefix of a participant that is a code version, or "" for any other participant."""
-    return strip_player_options(participant).removeprefix(BUILD) if participant.startswith(BUILD) else ""
+    """Return the digest prefix of the version whose directory a participant plays with, or "" if it names none."""
+    model_or_version, at, suffix = strip_player_options(participant).partition("@")
+    version = suffix if at else model_or_version
+    return version.removeprefix(BUILD) if version.startswith(BUILD) else ""
+
+
+def extract_search_settings(participant: str) -> str:
+    """Return the engine after a participant's `@`, or "" if it has none or plays with a version's directory."""
+    suffix = strip_player_options(participant).partition("@")[2]
+    return "" if suffix.startswith(BUILD) else suffix
+
+
+def extract_code_version_prefix(participant: str) -> str:
+    """Return the digest prefix of the version that a participant names in any form, or "" if it names none."""
+    return extract_build_digest_prefix(participant) or extract_version_digest_prefix(participant)
 
 
 def build_version_match_job_template() -> Template:

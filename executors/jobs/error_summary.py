@@ -32,7 +32,7 @@ def summarize_process_failure(exit_description: str, output: str) -> str:
     headline = f"{exit_description}: {(find_error_line(lines) or lines[-1].strip())[:MAX_LINE_CHARS]}"
     if len(lines) == 1 and len(lines[0]) <= MAX_LINE_CHARS:
         return headline
-    return headline + "\n" + _truncate_to_last_lines("\n".join(lines), MAX_CHARS - len(headline) - 1)
+    return headline + "\n" + truncate_to_last_lines("\n".join(lines), MAX_CHARS - len(headline) - 1)
 
 
 def combine_stderr_and_stdout(stderr: str, stdout: str) -> str:
@@ -58,7 +58,7 @@ def find_error_line(lines: list[str]) -> str:
     return next(errors, "").strip(" |")  # Lines of an exception group start with "|".
 
 
-def _truncate_to_last_lines(text: str, max_chars: int) -> str:
+def truncate_to_last_lines(text: str, max_chars: int) -> str:
     """Return the end of a text within the length limit, starting at a line boundary if possible."""
     if len(text) <= max_chars:
         return text

@@ -34,7 +34,7 @@ class PlaceholderRole(IntEnum):
 
 #: The placeholders with which a node names code. They have this role in every template, even in one that does not use
 #: them, because a program can also read an item's parameters from spec.json.
-NODE_CODE = frozenset({"python", "tree", "adapters", "sides", *templates.PLAYER_TREES})
+NODE_CODE = frozenset({"python", "tree", "adapters", "sides", *templates.PLAYER_TREES, templates.MODEL_TREE})
 #: The directories of a job. A template can run code from them, and a program writes files to them.
 JOB_DIRECTORIES = frozenset({"job_dir", "out", "home", "tmp", "checkpoint"})
 #: Matches the names under which templates pass a program or a command line to another program.

@@ -11,18 +11,25 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
-from executors.jobs import error_summary
+from executors.jobs import build_errors
 
 if TYPE_CHECKING:
     from statemachine.settings.projects import ProjectVersion
     from statemachine.settings.templates import Template
 
 #: Number of bytes at the end of the build output that are searched for the cause of a failure.
-_OUTPUT_TAIL_BYTES = 16 * 1024
+_OUTPUT_TAIL_BYTES = 1024 * 1024
 
 
 class BuildFailed(Exception):  # noqa: N818
     """A build command failed. The message contains the command and the end of its output."""
+
+    #: The end of the build's log, if a node ran the build.
+    log = ""
+
+
+class BuildFailedOnNode(BuildFailed):
+    """A build failed for a reason that says nothing about the code, such as a full disk."""
 
 
 def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str, str]) -> None:
@@ -44,13 +51,10 @@ def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ
             output.seek(max(start_offset, output.seek(0, 2) - _OUTPUT_TAIL_BYTES))
             output_tail = output.read().decode("utf-8", "replace")
         exit_description = f"exit code {result.returncode}" if result.returncode > 0 else f"signal {-result.returncode}"
-        subject = "the build script" if "\n" in command else f"the build command `{command}`"
-        raise BuildFailed(
-            error_summary.summarize_process_failure(f"{subject} failed with {exit_description}", output_tail)
-        )
+        raise BuildFailed(build_errors.summarize_build_failure(command, exit_description, output_tail))
 
 
-def _get_python_environment_dir(python: str) -> str:
+def get_python_environment_dir(python: str) -> str:
     """Return the environment directory whose bin/ contains the given Python interpreter."""
     return str(PurePosixPath(python).parent.parent)
 
@@ -62,7 +66,7 @@ def point_template_at_built_code(program: Template, version: ProjectVersion, tre
     if not version.python:
         return replace(program, project="", tree=str(tree))
     # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
-    excluded = (*program.leave_out, _get_python_environment_dir(version.python))
+    excluded = (*program.leave_out, get_python_environment_dir(version.python))
     defaults = {**program.defaults, "python": str(tree / version.python)}
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
@@ -72,7 +76,7 @@ def _precompile_bytecode(tree: Path, built_python: str, template_python: str) ->
     faster. Tests are skipped, because jobs do not import them.
     """
     python = str(tree / built_python) if built_python else template_python or sys.executable
-    excluded = r"/tests?/" + (rf"|^\./{re.escape(_get_python_environment_dir(built_python))}/" if built_python else "")
+    excluded = r"/tests?/" + (rf"|^\./{re.escape(get_python_environment_dir(built_python))}/" if built_python else "")
     command = [python, "-m", "compileall", "-q", "-x", excluded, "."]
     with contextlib.suppress(OSError):  # The job reports a missing interpreter.
         subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -41,6 +41,8 @@ SINGLE_NODE_PORTS = range(20_000, 30_000)
 FIRST_OPENING, OPENING_SEED, MACHINE_SPEED = "first_opening", "opening_seed", "machine_speed"
 #: The built directories of the two players' code versions. Without a code version, they are the job's `{tree}`.
 PLAYER_TREES = ("tree_a", "tree_b")
+#: The directory of the job's code version that was built with the input `model`.
+MODEL_TREE = "tree_model"
 #: The values of evaluation placeholders that neither the work item nor the template sets.
 FALLBACKS = {"options_a": "{}", "options_b": "{}", OPENING_SEED: "0"}
 #: The placeholders that only later releases fill in by themselves. See `get_feature_level_of_placeholder`.
@@ -166,6 +168,8 @@ def find_placeholders_without_value(template: Template, work: AddWork, inputs: C
     available |= {*work.params, *inputs, *template.defaults}
     if template.state:
         available.add("state")
+    if template.project and "model" in inputs:
+        available.add(MODEL_TREE)
     if all(_strip_placeholder_modifiers(name) in available for name in _list_template_placeholders(template)):
         return []
     texts = [

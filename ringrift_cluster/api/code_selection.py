@@ -149,7 +149,8 @@ def _find_admin_only_values_in_players(
         if player in options:
             values["options_"] = player_options.encode_options_as_json(options[player])
         params = {f"{prefix}{side}": value for prefix, value in values.items() for side in "ab"}
-        if (engine := base.partition("@")[2]) and (config is None or engine != config.gate.harness):
+        engine = version_players.extract_search_settings(player)
+        if engine and (config is None or engine != config.gate.harness):
             params["engine"] = engine
         inputs = tuple(Input(side, digest) for side in "ab" if digest)
         item = AddWork(name, "evaluation", key, template=template, params=params, inputs=inputs)
@@ -215,9 +216,7 @@ def _find_admin_only_values_in_parameter(
 ) -> Iterator[str]:
     """Check one parameter. A value of None stands for any number."""
     if value and name in ("participant_a", "participant_b"):
-        prefix = version_players.extract_build_digest_prefix(value) or version_players.extract_version_digest_prefix(
-            value
-        )
+        prefix = version_players.extract_code_version_prefix(value)
         if prefix:
             yield from _report_if_code_version_not_selected(state, item.config, prefix)
     if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:

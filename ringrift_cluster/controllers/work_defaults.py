@@ -248,6 +248,8 @@ def add_default_inputs(state: State, command: AddWork) -> AddWork:
     template_params = templates.used_parameter_names(template)
     if engine_modes.get_heuristic_weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
+    if templates.MODEL_TREE in template_params:
+        template_params.add("model")
     missing_names = template_params.difference(command.params, template.defaults, list_input_names(command))
     existing = state.work.get(command.work)
     if "model" in missing_names:

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.interactive.trial import Trial, TrialError
+from executors.jobs.project_build import BuildFailed
 from executors.machine.cgroups import count_usable_cores
 from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
@@ -21,6 +22,7 @@ from ringrift_cluster.projects.stage_trials import (
     StageResult,
     TrialObserver,
     build_trial_params,
+    prepare_trial_program,
 )
 from ringrift_cluster.projects.trial_files import (
     TrialOutputFile,
@@ -274,10 +276,10 @@ class ProjectCapabilityDetector:
         params = {**build_trial_params(stage, {}), "seed": str(self._runs), **overrides}
         self._observer.on_extra_trial_started(stage.name, description)
         try:
-            program = replace(stage.program, nice=0)
+            program = prepare_trial_program(stage, self._project, inputs)
             trial = Trial(self._place / f"more-{self._runs}-{stage.name}", program, params, inputs, config=self._key)
             report = trial.run(interrupted=self._interrupted)
-        except (TrialError, OSError) as error:
+        except (TrialError, BuildFailed, OSError) as error:
             raise _TrialRunError(str(error)) from error
         if report.verdict != "completed":
             raise _TrialRunError(report.error or f"the trial's outcome was {report.verdict}")

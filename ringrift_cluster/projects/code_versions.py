@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_build_commands
@@ -18,6 +18,7 @@ from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.projects import checkout_files, packing_rules, shell_commands
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
+from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.projects.stage_trials import StageResult
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
@@ -57,6 +58,7 @@ def pack_project(project: Project, place: Path) -> PackedCodeVersion:
         build=shell_commands.prepare_build_commands(project.build),
         python=shell_commands.find_built_interpreter_path(project.build),
         stages=sha256_of(manifest_file)[:16] if manifest_file.is_file() else "",
+        model_build=shell_commands.prepare_model_build_commands(project.build) or UNSET,
     )
     notes = [
         f"submodule {path} is empty; run `git submodule update --init` to fetch its files"
@@ -79,7 +81,7 @@ def unpack_project(project: Project, packed: PackedCodeVersion, place: Path) -> 
     stages = tuple(
         replace(stage, program=point_template_at_built_code(stage.program, version, folder)) for stage in project.stages
     )
-    return replace(project, checkout=folder, stages=stages)
+    return replace(project, checkout=folder, stages=stages, model_builder=LocalModelBuilder(version, folder))
 
 
 def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> None:

@@ -22,7 +22,7 @@ from executors.jobs import templates
 from executors.jobs.environment import PYTHON_VARIABLE
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names, known_names_hint
-from ringrift_cluster.projects import shell_commands, stage_layout
+from ringrift_cluster.projects import model_builds, shell_commands, stage_layout
 from ringrift_cluster.projects.manifest_tables import (
     STAGE_KEYS,
     TEMPLATE_KEYS,
@@ -47,7 +47,7 @@ SHOW, PLAY = "show", "play"
 #: receive `games` or `data`.
 STAGE_PLACEHOLDERS: dict[str, tuple[str, ...]] = {
     "initial": (),
-    "selfplay": ("games", "model", "weights"),
+    "selfplay": ("games", "model", templates.MODEL_TREE, "weights"),
     "training": ("init", "games_seen", "steps", "learning_rate"),
     "evaluation": (
         "a",
@@ -63,7 +63,7 @@ STAGE_PLACEHOLDERS: dict[str, tuple[str, ...]] = {
         templates.FIRST_OPENING,
     ),
     SHOW: ("games", "number"),
-    PLAY: ("model",),
+    PLAY: ("model", templates.MODEL_TREE),
 }
 #: The outputs that each stage must produce, without which the pipeline would stall.
 REQUIRED_OUTPUTS: dict[str, dict[str, list[str]]] = {
@@ -123,6 +123,8 @@ class Project(Struct, frozen=True):
     build: BuildCommands = BuildCommands()
     #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
     cluster_project_name: str = ""
+    #: Builds the engine with a model. Set only for a code version that was unpacked and built on this machine.
+    model_builder: model_builds.LocalModelBuilder | None = None
 
     @property
     def evaluation_only(self) -> bool:
@@ -210,6 +212,10 @@ def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> P
             if "run" in programs[stage.name]:
                 chain = {other.name: other.program for other in stages}
                 _reject_unavailable_placeholders(stage, *stage_layout.find_stage_input_placeholders(stage.name, chain))
+        model_builds.validate_model_placeholders(
+            {stage.name: stage.program for stage in stages},
+            has_model_build=bool(shell_commands.prepare_model_build_commands(project_file.build)),
+        )
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
@@ -227,6 +233,7 @@ def read_build_commands(checkout: Path) -> BuildCommands:
     try:
         build = convert_toml_table_to_struct(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
         shell_commands.prepare_build_commands(build)
+        shell_commands.prepare_model_build_commands(build)
         shell_commands.find_built_interpreter_path(build)
     except ValueError as error:
         raise BadProject(f"{FILE}: {error}") from error

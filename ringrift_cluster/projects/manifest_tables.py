@@ -50,6 +50,10 @@ class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
     #: Path of the interpreter that the build creates, relative to the project directory. Default: that of the virtual
     #: environment that `run` creates with venv, virtualenv or uv.
     python: str = ""
+    #: Commands, written like `run`, that build the engine with the model `{model}`. Each machine runs them once per
+    #: code version and model, in a copy of the directory that `run` built. Stages receive that copy as `{tree_model}`,
+    #: `{tree_a}` or `{tree_b}`. Requires feature level 5.
+    model: str | tuple[str, ...] = ()
 
 
 class StageTomlOptions(Struct, frozen=True):

@@ -13,6 +13,7 @@ import unicodedata
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 
+from executors.jobs.model_build import MODEL_VARIABLE
 from executors.text.files import ASCII_REPLACEMENTS
 from ringrift_cluster.projects.manifest_tables import BuildCommands
 
@@ -208,13 +209,52 @@ def _split_script_into_words(script: str) -> Iterator[list[tuple[str, str]]]:
     yield word
 
 
-def _list_build_commands(build: BuildCommands) -> tuple[str, ...]:
-    return (build.run,) if isinstance(build.run, str) else build.run
+def _list_commands(commands: str | tuple[str, ...]) -> tuple[str, ...]:
+    return (commands,) if isinstance(commands, str) else commands
 
 
 def prepare_build_commands(build: BuildCommands) -> tuple[str, ...]:
     """Return the commands of [build], each of which a node runs in a new `/bin/sh`. Raises ValueError."""
-    commands = [command.strip() for command in _list_build_commands(build)]
+    if any(map(_has_unquoted_model_placeholder, _list_commands(build.run))):
+        raise ValueError(
+            "`run` in [build] uses {model}, but runs once for all models; move that command to the key `model`"
+        )
+    return _convert_to_shell_commands(_list_commands(build.run))
+
+
+def _has_unquoted_model_placeholder(command: str) -> bool:
+    """Quoted braces may belong to another language, such as a Python format string."""
+    try:
+        return ("{model}", "") in _tokenize_command_line(command)
+    except ValueError:  # The commands of [build] need not follow the rules for quotes in a stage's command.
+        return False
+
+
+def prepare_model_build_commands(build: BuildCommands) -> tuple[str, ...]:
+    """Return the `model` commands of [build], with a variable in place of `{model}`. Raises ValueError."""
+    commands = tuple(command for command in _list_commands(build.model) if command.strip())
+    try:
+        converted = tuple(map(_replace_model_placeholder, commands))
+    except ValueError as error:
+        raise ValueError(f"invalid `model` in [build]: {error}") from error
+    if commands and converted == commands:
+        raise ValueError("`model` in [build] does not use {model}; pass it to the build, as in `make EVALFILE={model}`")
+    return _convert_to_shell_commands(converted)
+
+
+def _replace_model_placeholder(command: str) -> str:
+    """Refer to the model by a quoted variable, because a node's data directory may contain spaces."""
+    references = {"": f'"${MODEL_VARIABLE}"', '"': f"${{{MODEL_VARIABLE}}}", "'": f"'\"${MODEL_VARIABLE}\"'"}
+    parts = []
+    for unit, quote in _tokenize_command_line(command):
+        if unit.startswith("{model:") and quote != "#":
+            raise ValueError(f"{unit} is not available; to give the file a name, copy it: `cp {{model}} net.bin`")
+        parts.append(references.get(quote, unit) if unit == "{model}" else unit)
+    return "".join(parts)
+
+
+def _convert_to_shell_commands(written_commands: tuple[str, ...]) -> tuple[str, ...]:
+    commands = [command.strip() for command in written_commands]
     if lone_cd := next((command for command in commands[:-1] if re.fullmatch(r"cd +[^;&|\n]+", command)), ""):
         raise ValueError(
             f"`{lone_cd}` in [build] has no effect, because each command of a list starts in the project directory; "
@@ -233,7 +273,7 @@ def prepare_build_commands(build: BuildCommands) -> tuple[str, ...]:
 
 def find_built_interpreter_path(build: BuildCommands) -> str:
     """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
-    script = "\n".join(_list_build_commands(build)).replace("\\\n", " ")
+    script = "\n".join(_list_commands(build.run)).replace("\\\n", " ")
     script = re.sub(r"(?m)(?:^|(?<=\s))#.*$", "", script)
     environments = [_find_venv_directory_argument(match[1] or "") for match in _CREATES_ENVIRONMENT.finditer(script)]
     default_python = f"{environments[-1]}/bin/python" if environments else ""

@@ -18,7 +18,8 @@ from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.show import GameDisplayError
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines.protocol import BadMove, EngineResponseError
-from executors.jobs import stage_inputs
+from executors.jobs import model_inputs, stage_inputs
+from executors.jobs.project_build import BuildFailed
 from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import count_usable_cores
 from executors.tracking.recorder import find_loss_curve_names
@@ -98,9 +99,8 @@ def run_stage_trials(
     selfplay_counts: dict[str, int] = {}
 
     def run_stage_trial(stage: ProjectStage) -> StageResult:
-        # A user is waiting for this trial, so do not lower its process priority.
-        program = replace(stage.program, nice=0)
         if stage.name == SHOW:
+            program = prepare_trial_program(stage, project, {})
             games = (
                 *select_paths_by_kind(outputs["selfplay"], RECORDS),
                 *select_paths_by_kind(outputs["selfplay"], "games"),
@@ -108,14 +108,17 @@ def run_stage_trials(
             return _trial_run_game_viewer_command(stage, program, games, key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
             model = Path(select_main_output_path("initial", outputs["initial"]))
-            return _trial_run_play_command(stage, program, model, key, place, run=run)
+            return _trial_run_play_command(stage, project, model, key, place, run=run)
         params, inputs = build_trial_params(stage, selfplay_counts), select_stage_input_files(stage, project, outputs)
         if project.evaluation_only:
             params = {"a": "current", "b": "current", **params}  # There is no model to play.
         record = passed.build_record_file_name(stage, params, inputs) if passed and run else ""
         if passed and record and (earlier := _decode_cached_trial_result(passed.read_record(record))):
             return earlier
+        if project.evaluation_only and project.build.model and not project.build.run:
+            return StageResult(stage.name, stage.template)  # There is no engine until a user adds a model.
         try:
+            program = prepare_trial_program(stage, project, inputs, run=run)
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
@@ -134,7 +137,7 @@ def run_stage_trials(
             report = trial.run(
                 interrupted=interrupted, on_progress=lambda progress: observer.on_trial_progress(stage.name, progress)
             )
-        except (TrialError, OSError) as error:
+        except (TrialError, BuildFailed, OSError) as error:
             return StageResult(stage.name, stage.template, str(error))
         if report.verdict != "completed":
             problem = report.error or f"the trial's outcome was {report.verdict}"
@@ -180,6 +183,20 @@ def run_stage_trials(
             yield evaluation_future.result() if evaluation_future else run_and_record_trial(evaluation)
 
 
+def prepare_trial_program(
+    stage: ProjectStage, project: Project, inputs: Mapping[str, Path], *, run: bool = True
+) -> Template:
+    """Return a stage's template for a trial, after building the engine with the input models. Raises BuildFailed."""
+    # A user is waiting for this trial, so do not lower its process priority.
+    program = replace(stage.program, nice=0)
+    if not run:
+        # The command is only rendered, and the inputs are empty files.
+        return model_inputs.add_tree_to_template(program, model_inputs.MODEL, project.checkout)
+    if project.model_builder is None:
+        return program
+    return project.model_builder.add_model_trees(program, inputs)
+
+
 def _decode_cached_trial_result(record: bytes | None) -> StageResult | None:
     """Decode the record of a passed trial. Return None if it is unreadable or one of its outputs has been deleted."""
     try:
@@ -222,12 +239,13 @@ def _trial_run_game_viewer_command(
 
 
 def _trial_run_play_command(
-    stage: ProjectStage, program: Template, model: Path, key: str, place: Path, *, run: bool
+    stage: ProjectStage, project: Project, model: Path, key: str, place: Path, *, run: bool
 ) -> StageResult:
     """Try the `play` stage by letting the model play the first moves of a game against itself."""
     started_at, moves = time.monotonic(), list[str]()
     if run:
         try:
+            program = prepare_trial_program(stage, project, {model_inputs.MODEL: model})
             game = EngineProcess(place / PLAY, program, model, key, stage.params)
             try:
                 while len(moves) < TRIAL_MOVES and (turn := game.evaluate_position(moves)).moves:
@@ -235,7 +253,7 @@ def _trial_run_play_command(
             finally:
                 game.close()
                 game.wait_for_exit()
-        except (EngineResponseError, BadMove) as error:
+        except (EngineResponseError, BadMove, BuildFailed) as error:
             return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - started_at, 2)
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import replace
 
+from statemachine.feature_levels import MODEL_BUILDS
 from statemachine.types import Digest, Natural, Short, Text
+from statemachine.versioned_structs import SinceLevel
 
 COMMIT, DIRTY = "commit", "-dirty"
 #: Maximum length of a commit hash with the `DIRTY` suffix, allowing for SHA-256 Git repositories.
@@ -31,11 +33,20 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
     python: Short = ""
     #: A fingerprint of the project file that defines the stages. Empty if the project has no such file.
     stages: Short = ""
+    #: Commands that each machine runs once per model, in a copy of the built directory. The variable RINGRIFT_MODEL
+    #: holds the path of the model.
+    model_build: Annotated[Annotated[tuple[Text, ...], Meta(max_length=32)] | UnsetType, SinceLevel(MODEL_BUILDS)] = (
+        UNSET
+    )
 
     def revision(self, digits: int = 64) -> str:
         """Return the Git commit, with a `-dirty` suffix if files were modified. Return an empty string without Git."""
         suffix = DIRTY if self.commit and not self.clean else ""
         return self.commit[:digits] + suffix
+
+    def has_same_build(self, other: ProjectVersion) -> bool:
+        """Return whether two versions have the same files and build commands."""
+        return (self.digest, self.build, self.model_build) == (other.digest, other.build, other.model_build)
 
     @property
     def title(self) -> str:
@@ -56,6 +67,11 @@ class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):
     checkout: Text = ""
     #: The digest of the previously selected version, or empty if there was none.
     before: Short = ""
+
+    @property
+    def embeds_models(self) -> bool:
+        """Whether any version builds the model into its engine."""
+        return any(version.model_build for version in self.versions)
 
     def with_selected_version(self, digest: str) -> ProjectVersions:
         """Return a copy in which `digest` is the selected version."""

@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.resources import NodeResources
+from executors.jobs import model_inputs
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.store import BlobError
 from executors.storage.tar_extraction import TreeArchiveError
@@ -33,6 +34,15 @@ class ProgramUnavailable(Exception):  # noqa: N818
 
 class FileFetchError(ProgramUnavailable):
     """A file could not be fetched or stored on this node. The failure may be transient."""
+
+
+class StageBuildError(ProgramUnavailable):
+    """The code version of a stage's program failed to build."""
+
+    def __init__(self, version: ProjectVersion, failure: BuildFailed) -> None:
+        super().__init__(str(failure))
+        self.version = version
+        self.failure = failure
 
 
 class StageProgram(Struct, frozen=True):
@@ -98,7 +108,7 @@ async def prepare_stage_program(
             stage_program.file, partial(resources.replica.resolve_file_holders, digest)
         )
         return await _prepare_stage_template(resources, stage_program), path
-    except (BuildFailed, TreeArchiveError) as error:
+    except TreeArchiveError as error:
         raise ProgramUnavailable(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
         raise FileFetchError(str(error)) from error
@@ -119,8 +129,20 @@ async def _prepare_stage_template(resources: NodeResources, stage_program: Stage
         )
     resolve_holders = partial(resources.replica.resolve_file_holders, packed.digest)
     fetch = partial(resources.store.transfers.fetch, packed, resolve_holders)
-    tree = await projects.get_or_build_version(stage_program.version, fetch, program.defaults.get("python", ""))
-    return point_template_at_built_code(program, stage_program.version, tree)
+    version, model = stage_program.version, stage_program.file
+    python = program.defaults.get("python", "")
+    try:
+        tree = await projects.get_or_build_version(version, fetch, python)
+        if model_inputs.uses_tree_of_input(program, model_inputs.MODEL):
+            if problem := model_inputs.explain_unreceived_model(program, version, model_inputs.MODEL):
+                raise ProgramUnavailable(problem)
+            resolve_model_holders = partial(resources.replica.resolve_file_holders, model.digest)
+            fetch_model = partial(resources.store.transfers.fetch, model, resolve_model_holders)
+            model_tree = await projects.get_or_build_with_model(version, fetch, python, model.digest, fetch_model)
+            program = model_inputs.add_tree_to_template(program, model_inputs.MODEL, model_tree)
+    except BuildFailed as error:
+        raise StageBuildError(version, error) from error
+    return point_template_at_built_code(program, version, tree)
 
 
 def disable_source_tree_copy(program: Template) -> Template:

@@ -34,7 +34,7 @@ from executors.agent.runner.steps.gang import (
 )
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.losses import exclude_inherited_training_losses, record_losses
-from executors.agent.runner.steps.players import build_player_code_versions, prepare_version_match_engines
+from executors.agent.runner.steps.players import build_player_directories, prepare_version_match_engines
 from executors.agent.runner.steps.program import create_job_dir, fail_if_job_template_missing, start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
 from executors.agent.runner.steps.project import fetch_and_build_project_code
@@ -83,7 +83,7 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     fetch_and_build_project_code,
     prepare_version_match_engines,
     discard_local_checkpoint,
-    build_player_code_versions,
+    build_player_directories,
     restore_checkpoint,
     measure_machine_speed,
     wait_at_gang_start_barrier,

@@ -18,7 +18,8 @@ from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import suppress_state_db_errors
-from executors.engines.version_players import extract_build_digest_prefix
+from executors.engines.version_players import extract_code_version_prefix
+from executors.jobs.model_inputs import TREE_BY_INPUT
 from executors.results.outcome import Failure
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReleaseJob
@@ -167,7 +168,12 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         players = (
             runner.assignment.work.spec.params.get(f"participant_{side}", "") for runner in open_jobs for side in "ab"
         )
-        return {*(runner.job.version or "" for runner in open_jobs), *map(extract_build_digest_prefix, players)} - {""}
+        return {*(runner.job.version or "" for runner in open_jobs), *map(extract_code_version_prefix, players)} - {""}
+
+    def list_models_in_use(self) -> set[str]:
+        """Return the digests of the models that play in unfinished jobs."""
+        open_jobs = (runner for runner in self.values() if runner.phase is not LocalJobPhase.REPORTED)
+        return {file.digest for runner in open_jobs for file in runner.assignment.inputs if file.name in TREE_BY_INPUT}
 
     def stop_all_jobs(self, reason: str) -> None:
         for runner in list(self.values()):

@@ -2,9 +2,10 @@
 
 The name of an experiment branch refers to its champion, and `slow/g12` to generation 12 of the branch `slow`. A suffix
 after `@` selects the engine, as in `g12@gumbel-mcts:64` or `g12@version:1a2b3c4`. Without a suffix, a model uses the
-engine of the config's gating matches, or the current code version if its opponent specifies a code version. The cluster
-state stores only full names: a sha256 with its engine, a code version (`git:1a2b3c4` or `current`), or a baseline. In
-tests and tournaments, options may follow any player, as in `current,Hash=64`.
+engine of the config's gating matches, or the current code version if its opponent specifies `@version`. A code version
+(`git:1a2b3c4` or `current`) is a player by itself, or follows a model as in `g12@git:1a2b3c4`. The cluster state stores
+only full names: a sha256 with its engine or code version, a code version, or a baseline. In tests and tournaments,
+options may follow any player, as in `current,Hash=64`.
 """
 
 from __future__ import annotations
@@ -28,13 +29,14 @@ from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, MODELS_WITH_CODE_VERSIONS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.models import Derivation
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.projects import ProjectVersion
 from statemachine.state import State
 from statemachine.types import HEX, is_valid_id
-from statemachine.work.project_versions import version_for_new_job
+from statemachine.work.project_versions import find_project_version_of_job, version_for_new_job
 
 #: Minimum length of a sha256 prefix that identifies a model.
 MIN_DIGITS = 6
@@ -112,35 +114,60 @@ class PlayerNameResolver:
     def _resolve_code_version_player(self, name: str) -> str:
         """Return the full name of a player that is a code version, or "" for any other player. Raises Problem."""
         config = self.require_config()
-        template = self._state.template(config.gate.stage.template)
-        if template is None or not (name == CURRENT or name.startswith((GIT, BUILD))):
+        if self._state.template(config.gate.stage.template) is None or not _is_code_version_name(name):
             return ""
-        if not (
-            template.project and player_inputs.template_uses_placeholders(self._state, config, player_inputs.VERSION)
-        ):
+        if not self._plays_code_versions():
             if not config.evaluation_only:
                 return ""  # A training project may implement baselines with such names.
             if name == CURRENT:
                 return name
-            player_inputs.require_template_placeholders(
-                self._state, config, player_inputs.VERSION, name, "its code version"
-            )
-            raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
-        if (level := self._state.cluster.feature_level) < AUTOMATIC_PLACEHOLDERS:
-            # An older node would not build the version, and might play the template's default in its place.
+        # An older node would not build the version, and might play the template's default in its place.
+        version = self._resolve_code_version(name, name, AUTOMATIC_PLACEHOLDERS)
+        if version.model_build and not version.build:
             raise Problem(
-                Code.INVALID, f"the player {name!r} {format_feature_level_requirement(AUTOMATIC_PLACEHOLDERS, level)}"
+                Code.INVALID,
+                f"invalid player {name!r}: version {version.title} builds its engine only with a model; "
+                f"name one, as in {CHAMPION}@{GIT}REF",
             )
-        if name == CURRENT:
-            return version_players.format_code_version_player_name(
-                str(version_for_new_job(self._state, template, self._key))
+        return version_players.format_code_version_player_name(version.digest)
+
+    def _resolve_model_with_code_version(self, digest: str, version_name: str, word: str) -> str:
+        """Return the full name of a model that plays with a code version, as in `g12@git:patch`. Raises Problem."""
+        version = self._resolve_code_version(version_name, word, MODELS_WITH_CODE_VERSIONS)
+        player_inputs.require_model_is_received(self._state, self.require_config(), version, word)
+        return f"{digest}@{version_players.format_code_version_player_name(version.digest)}"
+
+    def _resolve_code_version(self, version_name: str, word: str, required_level: int) -> ProjectVersion:
+        """Return the code version, such as `current` or `git:COMMIT`, that the player `word` names. Raises Problem."""
+        config = self.require_config()
+        player_inputs.require_template_placeholders(
+            self._state, config, player_inputs.VERSION, word, "its code version"
+        )
+        template = self._state.template(config.gate.stage.template)
+        selected = self._find_selected_version()
+        if template is None or selected is None:
+            raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
+        if (level := self._state.cluster.feature_level) < required_level:
+            raise Problem(
+                Code.INVALID, f"the player {word!r} {format_feature_level_requirement(required_level, level)}"
             )
+        if version_name == CURRENT:
+            return selected
         try:
-            _, version = versions.resolve_code_version(self._state, name.partition(":")[2], template.project)
+            return versions.resolve_code_version(self._state, version_name.partition(":")[2], template.project)[1]
         except Problem as problem:
             advice = "to upload a branch, tag or commit, run the command in a checkout that has it"
-            raise Problem(problem.code, f"player {name!r}: {problem}; {advice}") from None
-        return version_players.format_code_version_player_name(version.digest)
+            raise Problem(problem.code, f"player {word!r}: {problem}; {advice}") from None
+
+    def _find_selected_version(self) -> ProjectVersion | None:
+        """Return the code version that a new evaluation of this config runs, if it has one."""
+        template = self._state.template(self.require_config().gate.stage.template)
+        return find_project_version_of_job(self._state, template, version_for_new_job(self._state, template, self._key))
+
+    def _plays_code_versions(self) -> bool:
+        """Return whether the evaluation command receives the built directory of each player's code version."""
+        uses_trees = player_inputs.template_uses_placeholders(self._state, self.require_config(), player_inputs.VERSION)
+        return uses_trees and self._find_selected_version() is not None
 
     def _pin_models_to_current_code_version(self, players: list[str]) -> list[str]:
         """Assign the current code version to each model that uses the default engine.
@@ -156,7 +183,7 @@ class PlayerNameResolver:
         for player in players:
             digest, engine = participant_model_digest(player), player.partition("@")[2]
             if not digest or (engine != default_engine and not extract_version_digest_prefix(player)):
-                text = "if one player specifies a code version, every player must be a model played by a code version"
+                text = "if one player specifies @version, every player must be a model that the `[play]` stage plays"
                 raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
             versioned_players.append(
                 player if extract_version_digest_prefix(player) else self._build_versioned_player_name(digest, "")
@@ -179,15 +206,17 @@ class PlayerNameResolver:
 
     def resolve_gating_player(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
-        player = self._resolve_player_name(word)
-        if extract_version_digest_prefix(player):
+        is_code_version = _is_code_version_name(word.strip()) and self._plays_code_versions()
+        player = "" if is_code_version else self._resolve_player_name(word)
+        if is_code_version or version_players.extract_code_version_prefix(player):
             text = "compare code versions with `abtest start` or in a tournament"
             raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
         return player
 
     def _resolve_player_name(self, word: str) -> str:
         """Return the full name of a player. Raises Problem, with similar names, if the player is unknown."""
-        gate = self.require_config().gate
+        config = self.require_config()
+        gate = config.gate
         template = self._state.template(gate.stage.template)
         built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
         name, at, engine = word.strip().partition("@")
@@ -199,26 +228,25 @@ class PlayerNameResolver:
                 raise Problem(Code.NOT_FOUND, self._explain_unknown_player(name, built_in=built_in))
             if at:
                 raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
-            if self.require_config().evaluation_only:
+            if player_inputs.must_pass_player_names(self._state, config):
                 subject = f"its name (a branch is written {GIT}{name}, and the selected code version is {CURRENT})"
-                player_inputs.require_template_placeholders(
-                    self._state, self.require_config(), player_inputs.NAME, word, subject
-                )
+                player_inputs.require_template_placeholders(self._state, config, player_inputs.NAME, word, subject)
             return name
         if digest not in self._state.artifacts:
             raise Problem(
                 Code.CONFLICT, f"the model file of {name!r} ({digest[:12]}) was removed; upload it again first"
             )
         if engine.startswith(version_players.ENGINE):
+            if config.play is None and self._plays_code_versions():
+                return self._resolve_model_with_code_version(digest, engine, word)
             return self._build_versioned_player_name(digest, engine.removeprefix(version_players.ENGINE))
-        if self.require_config().evaluation_only:
-            player_inputs.require_template_placeholders(
-                self._state, self.require_config(), player_inputs.NAME, word, "its model"
-            )
-        if engine not in ("", gate.harness):
-            player_inputs.require_template_placeholders(
-                self._state, self.require_config(), player_inputs.ENGINE, word, repr(at + engine)
-            )
+        has_suffix = engine not in ("", gate.harness)
+        if has_suffix and template is not None and _is_code_version_name(engine):
+            return self._resolve_model_with_code_version(digest, engine, word)
+        if player_inputs.must_pass_player_names(self._state, config):
+            player_inputs.require_model_is_received(self._state, config, self._find_selected_version(), word)
+        if has_suffix:
+            player_inputs.require_search_settings_are_received(self._state, config, engine, word)
         if engine and built_in:
             try:
                 parse_engine(engine)
@@ -336,18 +364,20 @@ class PlayerNameResolver:
         for player in players:
             base = player_options.strip_player_options(player)
             digest = participant_model_digest(base)
-            engine = self._format_engine_display_name(base.partition("@")[2], extract_version_digest_prefix(base))
-            commit = self._find_abbreviated_commit(version_players.extract_build_digest_prefix(base))
-            name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
+            engine = self._replace_version_digest_by_commit(base.partition("@")[2])
+            name = generations.get(digest, digest[:12]) if digest else self._replace_version_digest_by_commit(base)
             name = name if engine in ("", default_engine) else f"{name}@{engine}"
             names[player] = name + (self._describe_options(player) if base != player else "")
         name_counts = Counter(names.values())
         return {player: name if name_counts[name] == 1 else player for player, name in names.items()}
 
-    def _format_engine_display_name(self, engine: str, version: str) -> str:
-        """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
-        commit = self._find_abbreviated_commit(version)
-        return f"{version_players.ENGINE}{commit}" if commit else engine
+    def _replace_version_digest_by_commit(self, text: str) -> str:
+        """Return a part of a player's name for display. A code version is shown as its commit, if it has one."""
+        for stored_prefix, shown_prefix in ((BUILD, GIT), (version_players.ENGINE, version_players.ENGINE)):
+            if text.startswith(stored_prefix):
+                commit = self._find_abbreviated_commit(text.removeprefix(stored_prefix))
+                return f"{shown_prefix}{commit}" if commit else text
+        return text
 
     def _find_abbreviated_commit(self, prefix: str) -> str:
         """Return the abbreviated commit of the code version with a digest prefix, or "" if it has none."""
@@ -402,6 +432,10 @@ def build_model_display_names(state: State, digests: Iterable[str], derivation: 
     return {
         digest: f"g{state.models[digest].generation}" for digest in (*digests, *source_models) if digest in state.models
     }
+
+
+def _is_code_version_name(name: str) -> bool:
+    return name == CURRENT or name.startswith((GIT, BUILD))
 
 
 def _looks_like_model_name(name: str) -> bool:

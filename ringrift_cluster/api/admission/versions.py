@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from executors.engines.version_players import extract_build_digest_prefix, extract_version_digest_prefix
+from executors.engines.version_players import extract_code_version_prefix
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.schema.plans import PlanStatus
@@ -70,11 +70,7 @@ def _find_versions_by_prefix(versions: ProjectVersions, digits: str) -> list[Pro
 def find_versions_to_keep(state: State) -> set[str]:
     """Return the digests of the versions that must stay listed: in use, or in a running tournament or A/B test."""
     plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
-    prefixes = (
-        extract_version_digest_prefix(player) or extract_build_digest_prefix(player)
-        for players in plans
-        for player in players
-    )
+    prefixes = (extract_code_version_prefix(player) for players in plans for player in players)
     playing_prefixes = tuple(filter(None, prefixes))
     digests = (version.digest for project in state.projects().values() for version in project.versions)
     return versions_in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}

@@ -124,7 +124,7 @@ def _build_engine_params(pairing: Pairing, default_harness: str) -> dict[str, st
     """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
     engines = []
     for player in (pairing.a, pairing.b):
-        _, _, harness = strip_player_options(player).partition("@")
+        harness = version_players.extract_search_settings(player)
         # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
         engines.append(harness.replace(HEURISTIC, "") or default_harness)
     if set(engines) == {default_harness}:

@@ -36,7 +36,7 @@ from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async
 from tests.executors.holders import Holder
 from tests.support.waiting import wait_until_async
 
-NEWEST = replace(OPTIONS, feature_level=3)
+NEWEST = replace(OPTIONS, feature_level=5)
 
 PLAY = """
 import json, os, pathlib

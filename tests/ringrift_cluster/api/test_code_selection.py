@@ -307,7 +307,7 @@ async def test_the_players_of_a_test_run_the_selected_code(
         assert (await auth_client.post(path, json=body, headers=bearer("admin"))).status_code == 200
 
 
-@pytest.mark.parametrize("form", ["build:{}", CHAMPION + "@version:{}"])
+@pytest.mark.parametrize("form", ["build:{}", CHAMPION + "@version:{}", CHAMPION + "@build:{}"])
 def test_a_player_names_no_version_but_the_selected_one(form: str, guarded: Services, replica: MemoryReplica):
     install(replica, Template(argv=("engine",)))
     add_versions(replica, other="5f" * 32)

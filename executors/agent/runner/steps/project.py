@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from executors.agent.runner.steps.build_failures import save_build_log
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
@@ -35,6 +36,8 @@ async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob
         if isinstance(error, FetchFailed):
             advice = "start a node that has a copy, or upload it again with `ringrift-node workload update`"
             runner.runtime.program_failures.record_fetch_failure(packed)
+        if isinstance(error, BuildFailed):
+            await save_build_log(runner, error)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
     prepared.template = point_template_at_built_code(template, version, tree)

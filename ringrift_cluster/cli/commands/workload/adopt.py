@@ -12,6 +12,7 @@ import msgspec
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.workload.adoption_output import (
     AdoptionResult,
     format_adoption_result,
@@ -43,7 +44,13 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.feature_levels import ALL_PROJECT_SETTINGS, CHAINED_WORK, CODE_VERSIONS, EXTENDED_PROJECTS
+from statemachine.feature_levels import (
+    ALL_PROJECT_SETTINGS,
+    CHAINED_WORK,
+    CODE_VERSIONS,
+    EXTENDED_PROJECTS,
+    MODEL_BUILDS,
+)
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -95,6 +102,8 @@ def register_project(
         interpreter = manifest.find_python(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             adoption = _ProjectRegistration(client, checkout, interpreter, gpus, config, of_project)
+            if in_place and adoption.project.build.model:
+                raise BadProject("`model` in [build] needs a project that the nodes build; omit --in-place")
             if in_place:
                 copy = adoption.project
             else:
@@ -146,6 +155,8 @@ class _ProjectRegistration:
             if feature:
                 advice = "raise the level with `ringrift-node feature-level`"
                 raise BadProject(f"{feature} requires feature level {EXTENDED_PROJECTS}; {advice}")
+        if project.build.model and self._level < MODEL_BUILDS:
+            raise BadProject(f"`model` in [build] {format_feature_level_requirement(MODEL_BUILDS, self._level)}")
         self.keys = tuple(configs or project.configs)
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.choose_project_name(self._current_settings, project.checkout)
@@ -182,6 +193,8 @@ class _ProjectRegistration:
         self, trials: list[TrialResultsForPlayerCount], jobs: int, *, reset: bool
     ) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
+        if self.project.evaluation_only and self.project.build.model:
+            return ["the build with a model was not tried; add a model with `ringrift-node models add`, and test it"]
         if self.project.evaluation_only:
             return []
         previous_configs = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,14 +24,18 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.work.project_versions import PROJECT
 
+_GIT_PLAYER = re.compile(rf"\s*(?P<model>(?:[^@,:]+@)?){GIT}(?P<reference>[^,]*)(?P<options>.*)", re.DOTALL)
+
 
 def upload_git_players(call: CliContext, config: str, players: Sequence[str]) -> list[str]:
     """Return the players with each `git:REF` of the current directory's repository replaced by its code version.
 
+    `git:REF` is the whole player, or follows a model as in `g12@git:REF`.
+
     A project that consists of an evaluation stage is registered first if the cluster does not have the config. Names
     that cannot be resolved here are left to the cluster, which knows the commits that were uploaded earlier.
     """
-    if not any(player.startswith(GIT) for player in players):
+    if not any(map(_GIT_PLAYER.fullmatch, players)):
         return [*players]
     try:
         project = manifest.load_project(manifest.find_enclosing_project(Path.cwd()), "")
@@ -49,16 +54,17 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
     resolved, packed_commits = [], dict[str, PackedCodeVersion]()
     with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
         for player in players:
-            reference, comma, options = player.removeprefix(GIT).partition(",")
-            commit = player.startswith(GIT) and checkout_files.resolve_commit(project.checkout, reference.strip())
-            if not commit:
+            parts = _GIT_PLAYER.fullmatch(player)
+            commit = checkout_files.resolve_commit(project.checkout, parts["reference"].strip()) if parts else ""
+            if parts is None or not commit:
                 resolved.append(player)
                 continue
             if commit not in packed_commits:
-                print_text(f"{GIT}{reference} is commit {commit[:10]}", err=True)
+                print_text(f"{GIT}{parts['reference']} is commit {commit[:10]}", err=True)
                 packed_commits[commit] = _pack_git_commit_into_archive(project, commit, Path(temp_dir, commit))
             digest = packed_commits[commit].version.digest
-            resolved.append(f"{version_players.format_code_version_player_name(digest)}{comma}{options}")
+            version_name = version_players.format_code_version_player_name(digest)
+            resolved.append(f"{parts['model']}{version_name}{parts['options']}")
         _register_missing_code_versions(call.client, name, [*packed_commits.values()])
     return resolved
 
@@ -94,8 +100,7 @@ def _register_missing_code_versions(client: Client, project: str, wanted: Sequen
     for _ in wanted:
         # Read the list each time, because adding a version can drop the oldest, which may be another player.
         versions = setting_changes.read_distributed_projects(_fetch_stored_cluster_settings(client))[project].versions
-        listed = {(version.digest, version.build) for version in versions}
-        missing = [packed for packed in wanted if (packed.version.digest, packed.version.build) not in listed]
+        missing = [packed for packed in wanted if not any(map(packed.version.has_same_build, versions))]
         if not missing:
             return
         client.upload(missing[0].file, kind=PROJECT)

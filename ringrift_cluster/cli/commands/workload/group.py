@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Annotated
 
@@ -12,7 +12,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.jobs.project_build import point_template_at_built_code
+from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.init import print_project_file_schema
@@ -37,6 +37,7 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from ringrift_cluster.projects.code_versions import unpack_and_build
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
 from statemachine.settings import codec as settings_codec
@@ -117,9 +118,9 @@ def try_template(
     try:
         work_dir.mkdir(parents=True, exist_ok=True)
         if job_template.project:
-            job_template = _build_project_and_bind_template(job_template, work_dir, call)
+            job_template = _build_project_and_bind_template(job_template, inputs, work_dir, call)
         trial = Trial(work_dir, job_template, params, inputs, config=config, grace_s=grace)
-    except (BadProject, TrialError, OSError) as error:
+    except (BadProject, BuildFailed, TrialError, OSError) as error:
         raise fail(f"cannot run the template {template}: {error}.", EXIT_USAGE) from error
     if dry_run:
         rendered = trial.rendered
@@ -186,10 +187,12 @@ def _load_job_template(template: str, call: CliContext) -> Template:
     return decoded
 
 
-def _build_project_and_bind_template(template: Template, work_dir: Path, call: CliContext) -> Template:
+def _build_project_and_bind_template(
+    template: Template, inputs: Mapping[str, Path], work_dir: Path, call: CliContext
+) -> Template:
     """Download and build the project's selected code version, and return the template bound to it.
 
-    Raises BadProject.
+    Raises BadProject and BuildFailed.
     """
     with call.connect() as client:
         project = client.setting(f"project/{template.project}")
@@ -197,8 +200,10 @@ def _build_project_and_bind_template(template: Template, work_dir: Path, call: C
         version = versions.find(versions.selected)
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
         client.download(version.digest, work_dir / "project.tar.gz")
-    unpack_and_build(work_dir / "project.tar.gz", version, work_dir / template.project)
-    return point_template_at_built_code(template, version, work_dir / template.project)
+    tree = work_dir / template.project
+    unpack_and_build(work_dir / "project.tar.gz", version, tree)
+    template = LocalModelBuilder(version, tree).add_model_trees(template, inputs)
+    return point_template_at_built_code(template, version, tree)
 
 
 def _format_dry_run(run: TemplateDryRunResult) -> Iterable[Printable]:

@@ -10,15 +10,18 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
+from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, register_project
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
+from ringrift_cluster.client import Client
 from ringrift_cluster.projects import code_versions, setting_changes
 from ringrift_cluster.projects import manifest as project
-from ringrift_cluster.projects.manifest import BadProject, ProjectNotFound
+from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
+from ringrift_cluster.protocol.models import ModelFilter
 from statemachine.settings.projects import ProjectVersion
 
 
@@ -68,9 +71,12 @@ def upload_project_code(
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
                 known = projects[name].find(packed.version.digest)
-                if packed.version.build and trial is None and (known is None or known.build != packed.version.build):
+                has_build = packed.version.build or packed.version.model_build
+                if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
                     # Test the build locally, because a version that no node can build would block all new work.
-                    code_versions.unpack_project(local_project, packed, Path(temp_dir))
+                    built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
+                    configs = setting_changes.list_project_game_configs(current_settings, name)
+                    _build_with_first_champion(client, built_project, configs, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)
                 result = WorkloadUpdateResult(
                     name, packed.version, is_new, code_versions.build_version_notes(local_project, packed)
@@ -88,6 +94,21 @@ def upload_project_code(
         trial=trial is not False,
         of_project=name,
     )
+
+
+def _build_with_first_champion(client: Client, built_project: Project, configs: Iterable[str], place: Path) -> None:
+    """If the engine embeds its model, build it with the champion of one of the configs. Raises BadProject."""
+    if not built_project.build.model or built_project.model_builder is None:
+        return
+    for config in configs:
+        for champion in client.models(ModelFilter(config=config, status="champion", limit=1)).models:
+            model_file = place / champion.digest[:12]
+            client.download(champion.digest, model_file)
+            try:
+                built_project.model_builder.build_with_model(model_file)
+            except BuildFailed as error:
+                raise BadProject(f"the new code cannot play the champion of {config}: {error}") from error
+            return
 
 
 class WorkloadUpdateResult(msgspec.Struct, frozen=True):

@@ -1,0 +1,2 @@
+engine: engine.c $(EVALFILE)
+	cc -DEVALFILE='"$(EVALFILE)"' -o engine engine.c
