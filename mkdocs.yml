@@ -66,6 +66,7 @@ nav:
       - training/tournaments.md
       - training/ab-tests.md
       - training/engine-tests.md
+      - training/embedded-networks.md
       - training/searches.md
       - training/experiments.md
       - training/katago.md

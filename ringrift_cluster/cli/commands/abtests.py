@@ -39,7 +39,8 @@ app.command("games")(download_ab_test_games)
 
 PLAYER = (
     "First player: champion, random, a generation such as g12, a SHA-256 prefix, or a code version: git:REF or current."
-    " Append search settings as in g12@gumbel-mcts:64, and options as in current,Hash=64."
+    " Append search settings as in g12@gumbel-mcts:64, a code version as in g12@git:REF, and options as in"
+    " current,Hash=64."
 )
 
 
