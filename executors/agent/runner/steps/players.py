@@ -55,11 +55,11 @@ async def build_player_directories(runner: JobContext, prepared: PreparedJob) ->
 async def _build_player_directory(runner: JobContext, template: Template, input_name: str, subject: str) -> Path | None:
     """Return a player's built directory, or None if the job's own copy of the code is all that the player needs."""
     assignment, projects = runner.assignment, runner.resources.store.projects
-    version, archive = assignment.version, assignment.packed
     # The job's own code has been built, which needs all three.
     assert projects is not None
-    assert version is not None
-    assert archive is not None
+    assert assignment.version is not None
+    assert assignment.packed is not None
+    version, archive = assignment.version, assignment.packed
     participant = assignment.work.spec.params.get(f"participant_{input_name}", "")
     prefix = version_players.extract_build_digest_prefix(participant)
     model = next((file for file in assignment.inputs if file.name == input_name), None)
