@@ -65,6 +65,7 @@ nav:
       - training/promote-models.md
       - training/tournaments.md
       - training/ab-tests.md
+      - training/test-conditions.md
       - training/engine-tests.md
       - training/embedded-networks.md
       - training/searches.md

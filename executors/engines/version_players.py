@@ -19,6 +19,8 @@ BUILD, GIT = "build:", "git:"
 DIGEST_PREFIX_LENGTH = 12
 #: The job template for matches between code versions.
 TEMPLATE = "version-match"
+#: The parameter of such a match that names the plan whose conditions hold the `[play]` template and parameters.
+CONDITIONS_OF = "conditions_of"
 #: Groups of games per evaluation job. The number is small because a `[play]` command searches one position at a time.
 GROUPS = 5
 

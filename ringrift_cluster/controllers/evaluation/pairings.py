@@ -16,6 +16,7 @@ from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
+from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
@@ -104,6 +105,8 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
         params["participant_b"] = pairing.b
     if compares_versions:
         params["players"] = str(config.players)
+        if state.cluster.supports(TEST_CONDITIONS):
+            params[version_players.CONDITIONS_OF] = pairing.gauntlet
     else:
         params |= _build_engine_params(pairing, gate.harness)
 

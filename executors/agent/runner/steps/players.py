@@ -106,6 +106,14 @@ def _find_code_version(state: State, project: str, prefix: str) -> tuple[Project
     raise ProgramUnavailable(f"version {prefix} of the project is no longer available")
 
 
+def apply_plan_conditions(state: State, stage_program: StageProgram, plan_name: str) -> StageProgram:
+    """Return the `[play]` program with the template and parameters that a match plan recorded when it started."""
+    plan = state.plans.get(plan_name)
+    if plan is None or not plan.conditions:
+        return stage_program
+    return replace(stage_program, program=state.template(plan.conditions.template), params=plan.conditions.params)
+
+
 async def prepare_version_match_engines(runner: JobContext, prepared: PreparedJob) -> None:
     spec, resources = runner.assignment.work.spec, runner.resources
     if spec.template != version_players.TEMPLATE or prepared.template is None:
@@ -119,6 +127,9 @@ async def prepare_version_match_engines(runner: JobContext, prepared: PreparedJo
 
         def find_player_program(state: State, player: str = player) -> StageProgram:
             stage_program = find_stage_program(state, "play", "model", participant_model_digest(player), BUILT_IN)
+            stage_program = apply_plan_conditions(
+                state, stage_program, spec.params.get(version_players.CONDITIONS_OF, "")
+            )
             return find_stage_program_in_code_version(
                 state, stage_program, version_players.extract_version_digest_prefix(player)
             )

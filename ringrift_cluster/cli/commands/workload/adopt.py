@@ -13,6 +13,7 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
+from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.workload.adoption_output import (
     AdoptionResult,
     format_adoption_result,
@@ -274,6 +275,8 @@ class _ProjectRegistration:
             )
         for key, digest in initial_models.items():
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
+        if succeeded and (written or packed):
+            notes = notes + describe_running_tests(self._client, self.keys)
         selected_version = setting_changes.find_active_code_version(current_settings, self._name)
         previous_title = selected_version.title if selected_version else ""
         checkout = str(self.project.checkout)
