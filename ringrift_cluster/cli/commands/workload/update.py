@@ -70,7 +70,9 @@ def upload_project_code(
             selected_version = setting_changes.find_active_code_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
-                known = projects[name].find(packed.version.digest)
+                # Any other listed version may have been uploaded for a test, without a local build.
+                was_selected = packed.version.digest in (projects[name].selected, projects[name].before)
+                known = projects[name].find(packed.version.digest) if was_selected else None
                 has_build = packed.version.build or packed.version.model_build
                 if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
                     # Test the build locally, because a version that no node can build would block all new work.
