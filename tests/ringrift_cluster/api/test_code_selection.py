@@ -45,7 +45,7 @@ ROOT_DIR = Path(__file__).parents[3]
 PLAIN_VALUES = {
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus"),
     *("nodes", "rank", "gpu_count", "nproc", "master_addr", "master_port"),
-    *("options_a", "options_b", "first_opening", "machine_speed"),
+    *("options_a", "options_b", "first_opening", "opening_seed", "machine_speed"),
 }
 #: The parameters of the shipped templates that choose code, other than the built-in placeholders.
 SHIPPED_CODE_PARAMETERS = {"sides", "program", "options"}
@@ -105,7 +105,7 @@ def is_allowed(guarded: Services, command: Command, scope: Scope = Scope.SUBMIT)
 
 
 def test_every_built_in_placeholder_is_classified():
-    assert {*BUILT_IN_NAMES} - PLAIN_VALUES == (NODE_CODE | JOB_DIRECTORIES) - {"sides"}
+    assert {*BUILT_IN_NAMES} - PLAIN_VALUES == (NODE_CODE | JOB_DIRECTORIES) - {"sides", templates.MODEL_TREE}
 
 
 def test_every_command_of_the_submit_scope_is_classified():
