@@ -24,6 +24,8 @@ class Rule(StrEnum):
     SPENDING = "spending"
     #: No token, machine or running test is left behind.
     LEFTOVERS = "leftovers"
+    #: All games of a test have the same conditions, and its referee is retained.
+    CONDITIONS = "conditions"
     #: The state is consistent, and no transition or controller fails.
     CONSISTENCY = "consistency"
 

@@ -143,6 +143,10 @@ REVERTS = {
     "eviction-trusts-ephemeral-copy": Revert(
         Rule.FILES, {"statemachine.artifacts.registry.RELEASE_REQUIRES_REMAINING_COPY": NEVER}
     ),
+    "test-follows-selected-code": Revert(
+        Rule.CONDITIONS,
+        {f"{_CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
+    ),
     "promotion-deletes-games": Revert(
         Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()}
     ),

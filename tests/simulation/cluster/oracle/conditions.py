@@ -1,0 +1,49 @@
+"""Asserts that all games of a test have the same conditions, and that the test's referee is retained."""
+
+from __future__ import annotations
+
+from statemachine.commands import Command
+from statemachine.commands.jobs import CompleteJob
+from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.plans import Plan
+from statemachine.work.project_versions import is_version_in_any_project
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.world import World
+
+
+class ConditionsOracle:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: The code version, template and needs of the first job of each test.
+        self._first_conditions: dict[str, tuple[str, object, object]] = {}
+        world.cluster.observers.append(self._observe_command)
+
+    def _find_running_test(self, name: str) -> Plan | Gauntlet | None:
+        """Return a running test, unless it started before the upgrade and therefore follows the settings."""
+        state = self._world.state
+        test = state.plans.get(name) or state.gauntlets.get(name)
+        return test if test is not None and test.conditions and test.status == "running" else None
+
+    def _observe_command(self, command: Command) -> None:
+        state = self._world.state
+        if not isinstance(command, CompleteJob) or command.job not in state.jobs:
+            return
+        job = state.jobs[command.job]
+        spec = state.work[job.work].spec
+        if self._find_running_test(spec.gauntlet) is None:
+            return
+        conditions = (job.version or "", state.template(spec.template), job.needs)
+        if self._first_conditions.setdefault(spec.gauntlet, conditions) != conditions:
+            self._world.findings.report(Rule.CONDITIONS, f"{job.job} played under other conditions than earlier jobs")
+
+    def check_step(self) -> None:
+        state = self._world.state
+        for name, (version, _, _) in list(self._first_conditions.items()):
+            if self._find_running_test(name) is None:
+                continue
+            if version not in state.artifacts or not is_version_in_any_project(state, version):
+                self._world.findings.report(Rule.CONDITIONS, f"the referee of the running test {name} was removed")
+
+    def observe_restore(self) -> None:
+        """Forget all tests, because the restored cluster can start other tests with the same names."""
+        self._first_conditions.clear()
