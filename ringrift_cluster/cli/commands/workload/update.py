@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed
+from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, register_project
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
@@ -40,7 +41,7 @@ def upload_project_code(
 ) -> None:
     """Upload a project's current code for new jobs.
 
-    Running jobs keep their code version.
+    Running jobs keep their code version, and running tests keep their conditions.
     """
     checkout = checkout.expanduser().absolute()
     try:
@@ -80,10 +81,11 @@ def upload_project_code(
                     configs = setting_changes.list_project_game_configs(current_settings, name)
                     _build_with_first_champion(client, built_project, configs, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)
-                result = WorkloadUpdateResult(
-                    name, packed.version, is_new, code_versions.build_version_notes(local_project, packed)
-                )
-                call.emit(result, _format_update_result)
+                notes = code_versions.build_version_notes(local_project, packed)
+                if is_new:
+                    configs = setting_changes.list_project_game_configs(current_settings, name)
+                    notes += describe_running_tests(client, configs)
+                call.emit(WorkloadUpdateResult(name, packed.version, is_new, notes), _format_update_result)
                 return
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
