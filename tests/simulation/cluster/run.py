@@ -112,7 +112,9 @@ class Run:
         while world.now_ms < hours * HOUR_MS and not world.findings.by_rule:
             self._faults.inject_at_random()
             self._users.act_at_random()
-            if world.is_due_at_random(mean_minutes=240):
+            # Tests are short, so a code update would otherwise rarely fall within one.
+            is_testing = any(plan.status == "running" for plan in world.state.plans.values())
+            if world.is_due_at_random(mean_minutes=30 if is_testing else 240):
                 self._administrator.upload_new_code()
             if world.is_due_every(minutes=120):
                 self._administrator.back_up()
