@@ -27,6 +27,7 @@ from enum import StrEnum
 
 from executors.agent.resources import NodeResources
 from executors.agent.runtime_state import AgentRuntimeState
+from executors.agent.shorter_retries import shorten_retry_after_timeout
 from statemachine import queries
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -246,7 +247,7 @@ def build_agent_cluster_view(state: State, peer: str) -> AgentClusterView:
     if node is None:
         return AgentClusterView(None, state.timing, ())
     drained = frozenset(drain.gpu for drain in node.gpu_drains)
-    assignments = tuple(queries.node_job_assignments(state, peer))
+    assignments = tuple(map(shorten_retry_after_timeout, queries.node_job_assignments(state, peer)))
     closed_reason = "this node is quarantined" if node.held_until_ms else ""
     if node.draining:
         closed_reason = "this node is drained"

@@ -33,6 +33,8 @@ from statemachine.types import MatchResult
 
 #: A histogram with at most this many bins counts single games (lost, drawn, won) instead of groups.
 SINGLE_GAME_BINS = 3
+#: The number of games in a group, for three to eight players.
+MULTIPLAYER_GROUP_GAMES = range(6, 17, 2)
 
 
 def is_match(spec: AddWork) -> bool:
@@ -44,6 +46,18 @@ def is_match(spec: AddWork) -> bool:
 def belongs_to_search(spec: AddWork) -> bool:
     """Return whether a work item belongs to a parameter search, which can compare only complete results."""
     return spec.work.startswith("search/")
+
+
+def count_games_per_group(spec: AddWork) -> int:
+    """Return the number of games in which each player of a match has each seat."""
+    if players := parse_config_key(spec.config).get("players"):
+        return 2 if int(players) == 2 else 2 * int(players)
+    # The name of this config does not give the number of players, but the size of the work item does.
+    groups, games = spec.params.get("groups", ""), spec.params.get("games", "")
+    for group_games in MULTIPLAYER_GROUP_GAMES:
+        if groups.isdecimal() and games == str(int(groups) * group_games):
+            return group_games
+    return 2
 
 
 def is_result_file_unaffected_by_stop(result: bytes, ended: ExitRecord) -> bool:
@@ -96,8 +110,7 @@ def has_only_whole_groups(success: Success, spec: AddWork, template: Template) -
     games = total_games(match.tally) if match else sum(wins_draws_losses_from_counts(success.counts))
     if not games or games != success.counts.get("games", games):
         return False
-    players = int(parse_config_key(spec.config).get("players", "2"))
-    group_games = 2 if players == 2 else 2 * players
+    group_games = count_games_per_group(spec)
     if games == _count_requested_games(spec, template, group_games):
         return True  # The program was stopped after its last game.
     if match is not None and not _has_balanced_seats(match):
@@ -137,10 +150,9 @@ def build_time_limit_failure(spec: AddWork, timeout_ms: int, last_output: str, e
         problem = "the match did not finish"
         advice = "or play fewer games per candidate, because a search uses only complete results"
     else:
-        problem = "no finished pair or group of games was reported"
-        advice = (
-            "or lower gate.groups_per_job, or make the program report its `pentanomial` or `groups` count after each "
-            "pair or group"
-        )
+        problem = "no pair or group of games was reported"
+        advice = "or make the program report its `pentanomial` or `groups` count after each pair or group"
+        if spec.params.get("groups") == "1":
+            advice = "or choose a shorter time control"
     error = f"{problem} within the time limit of {timeout_ms / 1000:g} s; raise {setting}, {advice}"
     return Failure("timeout", error_summary.summarize_process_failure(error, last_output), exit_code)

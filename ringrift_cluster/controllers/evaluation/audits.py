@@ -14,6 +14,8 @@ from msgspec.structs import replace
 
 from executors.engines import version_players
 from executors.jobs.templates import derive_seed_from_id
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
+from ringrift_cluster.controllers.evaluation.time_limits import count_played_groups
 from statemachine.commands import Command
 from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import AddWork
@@ -69,6 +71,17 @@ def _queue_with_program_of_job(state: State, audit_item: AddWork, job: Job) -> l
     return [PinTemplate(name, audit_item.config, version), replace(audit_item, template=pinned.name)]
 
 
+def _build_size_params_of_shorter_match(spec: AddWork, match: Match, group_games: int) -> dict[str, str]:
+    """Return the parameters that limit an audit to the games of a job that ended early, or {} if it did not."""
+    requested_groups = spec.params.get("groups", "")
+    played_groups = count_played_groups(match, group_games)
+    if not requested_groups.isdecimal() or not 0 < played_groups < int(requested_groups):
+        return {}
+    if spec.params.get("games") != str(int(requested_groups) * group_games):
+        return {}  # The stage sets its own number of games.
+    return {"groups": str(played_groups), "games": str(played_groups * group_games)}
+
+
 def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
@@ -88,15 +101,17 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
             other_nodes.append(peer.peer)
     if not spec.template or not other_nodes:
         return None
+    played_size = _build_size_params_of_shorter_match(spec, match, games_per_group(config))
     return AddWork(
         work=audit_name,
         work_type="audit",
         config=spec.config,
         priority=spec.priority,
         template=spec.template,
-        params={"seed": str(derive_seed_from_id(spec.work)), **spec.params, AUDITED: match.match},
+        params={"seed": str(derive_seed_from_id(spec.work)), **spec.params, **played_size, AUDITED: match.match},
         inputs=spec.inputs,
         needs=replace(needs, peers=tuple(other_nodes[:MAX_PEERS])),
         max_attempts=1,
+        timeout_ms=max(job.timeout_ms, state.timing.job_timeout_ms("audit")),
         ttl_ms=TTL_MS,
     )

@@ -37,7 +37,7 @@ def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
     """Build the work item in which a search candidate plays `games` games against the config's current weights."""
     current_player = heuristics.player_name_for_weights(heuristics.selfplay_weights_digest(state, key))
     (item,) = build_next_evaluation_items(
-        state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"]
+        state, Pairing(key, CANDIDATE, current_player, games, groups=games, is_single_job=True), ["candidate"]
     )
     # Omit the seed and the first opening, so that each evaluation derives its own from its name.
     params = {name: value for name, value in item.params.items() if name not in ("seed", FIRST_OPENING)}

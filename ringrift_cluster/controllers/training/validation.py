@@ -34,6 +34,7 @@ from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.validations import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.feature_levels import BASELINE_CHECKS
+from statemachine.schema.jobs import Actual
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -94,6 +95,7 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
                 config.gate.baselines[0],
                 BASELINE_CHECK_GAMES,
                 groups=BASELINE_CHECK_GAMES,
+                is_single_job=True,
             )
             new_items = build_next_evaluation_items(state, pairing, [next_name])
             commands += [replace(item, max_attempts=MAX_ATTEMPTS) for item in new_items]
@@ -124,10 +126,12 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
         # This is the untrained model that the config's `initial` stage has just created.
         return BaselineCheckResult("")
     half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
+    items, _ = list_validation_items_and_next_name(state, key, digest)
+    if 0 < games < BASELINE_CHECK_GAMES and any(_has_ended_early(state, item) for item in items):
+        return BaselineCheckResult("")  # The model can play, and so few games do not show that it is weak.
     if games:
         return _pass_or_reject_by_baseline_score(state, key, config, half_points, games)
 
-    items, _ = list_validation_items_and_next_name(state, key, digest)
     if not items:
         return BaselineCheckResult(None, digest)
     last_item = items[-1]
@@ -151,6 +155,14 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
     if state.now_ms >= next_retry_ms(failed):
         return BaselineCheckResult(None, digest)
     return BaselineCheckResult(None)
+
+
+def _has_ended_early(state: State, item: Work) -> bool:
+    """Return whether a completed match was stopped, or was a retry that its node may have shortened."""
+    job = state.jobs.get(item.job)
+    if job is None or item.status is not WorkStatus.COMPLETED:
+        return False
+    return job.actual is Actual.STOPPED or bool(item.failed_on)
 
 
 def _pass_or_reject_by_baseline_score(

@@ -17,12 +17,13 @@ from statemachine import queries
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.jobs import FailJob, ReportJob
+from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
+from statemachine.types import MatchResult, Tally
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 from tests.support.state_machine import digest_of
@@ -154,6 +155,29 @@ def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it
     assert refused.config == KEY
     assert {10, 40} <= numbers_in(refused.evidence.note)
     assert "random" in refused.evidence.note
+
+
+@pytest.mark.parametrize(("pairs", "is_rejected"), [(1, False), (20, True)])
+def test_a_check_that_was_stopped_after_a_few_games_rejects_no_model(pairs: int, is_rejected: bool) -> None:
+    fleet = learning(score=lambda work: 4 if "random" in work else 3)
+    for _ in range(20):
+        fleet.run_round()
+    fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
+    check = None
+    while check is None:
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
+            if NOISE in fleet.state.work[job.work].reads:
+                check = job
+            else:
+                fleet.finish_job(job)
+    params = fleet.state.work[check.work].spec.params
+    losses = MatchResult(params["participant_a"], "random", (Tally(1, 1, 0, 2 * pairs, 0),), (pairs, 0, 0, 0, 0))
+    fleet.apply(
+        ReportJob(check.job, check.fence, "running"), CompleteJob(check.job, check.fence, match=losses, stopped=True)
+    )
+    fleet.run_policies()
+    assert (fleet.state.models[NOISE].status is ModelStatus.REJECTED) == is_rejected
 
 
 def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: Collection[str] = (), most: int) -> None:
