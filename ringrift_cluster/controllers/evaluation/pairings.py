@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from executors.engines import version_players
 from executors.engines.player_options import strip_player_options
 from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id, used_parameter_names
-from ringrift_cluster.controllers.evaluation import openings
+from ringrift_cluster.controllers.evaluation import openings, time_limits
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
@@ -51,6 +51,8 @@ class Pairing(Struct, frozen=True):
     params: Mapping[str, str] = {}
     #: The test whose conditions apply to games that do not count towards it. Default: `gauntlet`.
     conditions_of: str = ""
+    #: Whether the caller queues a single evaluation for all games, which must then not be shortened to save time.
+    is_single_job: bool = False
 
 
 def build_next_evaluation_items(
@@ -64,13 +66,14 @@ def build_next_evaluation_items(
     group_games = games_per_group(config)
     required_groups = -(-pairing.games // group_games)
     remaining_groups = required_groups - count_unfinished_game_groups(existing_items)
-    groups_per_item = pairing.groups or config.gate.groups_per_job
+    names = list(names)
+    if remaining_groups <= 0 or not names:
+        return []
+    groups_per_item = _choose_groups_per_item(state, config, pairing)
     items = []
     for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False):
         groups = min(groups_per_item, remaining_groups - offset)
         items.append(_build_evaluation_item(state, config, pairing, name, groups))
-    if not items:
-        return []
     template = state.template(items[0].template)
     if template is not None and FIRST_OPENING in used_parameter_names(template):
         opening = openings.choose_start_of_opening_range(state, pairing.gauntlet, items[0].work, group_games)
@@ -78,6 +81,19 @@ def build_next_evaluation_items(
             items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
             opening += openings.count_openings_of_job(item.params["groups"], item.params["games"], group_games)
     return items
+
+
+def _choose_groups_per_item(state: State, config: GameConfig, pairing: Pairing) -> int:
+    """Return the number of groups that the pairing asks for, or fewer if a job would exceed its time limit."""
+    groups = pairing.groups or config.gate.groups_per_job
+    stage = config.gate.stage
+    # A program plays the number of games that its stage sets, but a match between code versions ignores the stage.
+    has_fixed_games = "games" in stage.params and not version_players.extract_version_digest_prefix(pairing.a)
+    if pairing.is_single_job or has_fixed_games:
+        return groups
+    limit_ms = stage.timeout_ms or state.timing.job_timeout_ms("evaluation")
+    test = pairing.conditions_of or pairing.gauntlet
+    return time_limits.fit_groups_to_time_limit(state, pairing.config, test, groups, games_per_group(config), limit_ms)
 
 
 def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, name: str, groups: int) -> AddWork:
