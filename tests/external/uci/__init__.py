@@ -1,0 +1,1 @@
+"""Checks the referee of the UCI example; see `make test-uci`."""
