@@ -114,7 +114,7 @@ test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes u
 	$(BIN)/python -m tests.bench.openspiel $(ARGS)
 
 test-uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
-	$(BIN)/python -m pytest -q --long test-uci tests/external/test_uci_example.py
+	$(BIN)/python -m pytest -q --long test-uci tests/external/test_uci_example.py tests/external/uci
 
 test-trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard, Lightning and the Hugging Face Trainer
 	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6'

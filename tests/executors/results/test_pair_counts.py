@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,19 @@ def test_printed_pair_counts_become_the_histogram_of_the_match(tmp_path: Path, t
     success = outcome.classify_job_outcome(ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", "")
     assert success.match == MatchResult("new", "base", (Tally(1, 1, 220, 202, 1220),), (1, 200, 400, 220, 0))
     assert success.counts["games"] == 1642
+
+
+@pytest.mark.parametrize("line_end", ["", ", WL/DD Ratio: 1.02", ", WL/DD Ratio: inf"])
+def test_the_pattern_in_the_manual_reads_the_output_of_fastchess(tmp_path: Path, line_end: str) -> None:
+    manual = (Path(__file__).parents[3] / "docs/reference/job-templates.md").read_text(encoding="utf-8")
+    (example,) = re.findall(r'^\{"summary": "Ptnml.*', manual, re.MULTILINE)
+    template = Template(("fastchess",), summary=json.loads(example)["summary"])
+    (tmp_path / "stdout.log").write_text(f"Ptnml(0-2): [0, 1, 2, 1, 0]\nPtnml(0-2): [3, 20, 41, 22, 14]{line_end}\n")
+    spec = AddWork("e", "evaluation", "chess", params={"participant_a": "new", "participant_b": "base"})
+    ended = ExitRecord(0, 0, "exited")
+    result = collect.collect_result(tmp_path, template, ended, "", bytes)
+    success = outcome.classify_job_outcome(ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", "")
+    assert success.match.histogram == (3, 20, 41, 22, 14)
 
 
 @pytest.mark.parametrize("counts", [{"wins": 8}, {"losses": 6}, {"draws": 6}, {"games": 20, "wins": 8, "losses": 6}])
