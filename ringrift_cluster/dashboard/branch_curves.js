@@ -4,6 +4,7 @@
 import { h } from "./dom.js";
 import { chart, chartWithLegend, machineHoursAxis } from "./chart.js";
 import { branchAddress, machineHoursUnit } from "./branch_groups.js";
+import { championHistory, describeRatedPeriod, isRollback } from "./champions.js";
 import { store } from "./polling.js";
 import { formatRating, margin95, pluralize } from "./text.js";
 import { chartWidth } from "./widgets.js";
@@ -19,22 +20,20 @@ const MIN_AXIS_HOURS = 0.01;
 const truncateName = (name) => (name.length > MAX_NAME_LENGTH ? `${name.slice(0, MAX_NAME_LENGTH - 10)}…${name.slice(-9)}` : name);
 
 /**
- * Build the chart line of a config's champions. It has a step at each promotion and ends at the machine time used so
- * far. A branch that has not promoted a model yet still has the champion that it `inherited` from its parent.
+ * Build the chart line of a config's champions. It has a step at each change of champion and ends at the machine time
+ * used so far.
  */
-function championLine(config, name, kind, from, until, inherited) {
-  const champions = (store.champions?.configs[config] ?? []).filter((model) => model.games && model.promoted_at_ms);
-  if (!champions.length && inherited) champions.push(inherited);
-  const points = champions.map((model) => ({ x: model.gpu_hours - from, y: model.elo, error: margin95(model.stderr), tooltip: `${formatRating(model)} (95 % CI, g${model.generation})` }));
+function championLine(config, name, kind, from, until) {
+  const { steps, champion } = championHistory(config, store.champions?.configs[config], store.status.clock_ms);
+  // Below feature level 5, the machine time at a rollback is not recorded. The line must still end with the champion.
+  const periods = steps.filter((period) => period.gpu_hours !== undefined || period === champion);
+  const points = periods.map((period) => ({
+    x: period.gpu_hours === undefined ? until : period.gpu_hours - from, y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), tooltip: describeRatedPeriod(period),
+  }));
   return {
     name: truncateName(name), kind, stepped: true, until: Math.max(until, ...points.map((point) => point.x)), points: points.sort((a, b) => a.x - b.x), href: `#config/${encodeURIComponent(config)}`,
-    note: champions.length ? `${formatRating(champions.at(-1))} (95 % CI)` : "no rated champion",
+    note: champion ? `${formatRating(champion)} (95 % CI)` : "no rated champion",
   };
-}
-
-function inheritedChampion(parent, run) {
-  const champion = store.champions?.configs[parent]?.find((model) => model.model === run.champion && model.games);
-  return champion && { ...champion, gpu_hours: run.start_gpu_hours };
 }
 
 /** Chart a game and the given runs of its branches, from the start of the earliest run. */
@@ -43,7 +42,7 @@ function branchChart(parent, runs, options, draw) {
   const endHours = runs.map((run) => run.start_gpu_hours + run.gpu_hours - from);
   const parentLine = championLine(parent, parent, 0, from, (store.status.totals[parent]?.spent?.machine_ms ?? 0) / HOUR_MS - from);
   const to = Math.max(...endHours, parentLine.until, MIN_AXIS_HOURS);
-  const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index], inheritedChampion(parent, run)))];
+  const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index]))];
   return draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis(machineHoursUnit()), empty: "No rated champion yet", ...options });
 }
 

@@ -1,26 +1,43 @@
-// Derives each game config's sequence of champions, and the Elo gained in the last 24 hours.
+// Summarizes each game config's periods as champion, and the Elo gained in the last 24 hours.
 
-import { capitalize, formatDuration, spellNumber } from "./text.js";
+import { capitalize, formatDuration, formatRating, join, spellNumber } from "./text.js";
 
-const DAY_MS = 86_400_000;
+// The server's 24 hours and the browser's latest status can be a poll apart.
+const DAY_MS = 86_400_000 - 60_000;
+
+export const isRollback = (period) => period.cause === "rollback" || period.cause === "branch_rollback";
+
+/** Describe a period for the readout of a chart. */
+export function describeRatedPeriod(period) {
+  const replaced = period.replaced_generation === undefined ? "" : ` from g${period.replaced_generation}`;
+  const details = join([`g${period.generation}`, isRollback(period) && `rollback${replaced}`, period.is_start_exact === false && "start not recorded"]);
+  return `${formatRating(period)} (95 % CI, ${details})`;
+}
+
+/** Explain the marks in a chart of these periods, or return an empty string if it has none. */
+export const explainPeriodMarks = (periods) => [
+  periods.some(isRollback) && "A ring marks a rollback.",
+  periods.some((period) => period.is_inferred) && "Periods from before feature level 5 are inferred, and some may be missing.",
+].filter(Boolean).join(" ");
 
 /**
- * Summarize a config's champions. `steps` lists them in order of promotion. `gain` is the Elo difference between the
- * current champion and the champion of 24 hours ago, or the first champion if there was none then.
+ * Summarize a config's entry of `GET /elo/champions`. `steps` lists the periods of rated champions, oldest first.
+ * `gain` is the Elo difference between the current champion and the champion of 24 hours ago, or the first champion if
+ * there was none then. `changes` and `rollbacks` are counted over the same time.
  */
-export function championHistory(name, models, nowMs) {
-  const steps = models.filter((model) => model.games && model.promoted_at_ms).sort((a, b) => a.promoted_at_ms - b.promoted_at_ms);
-  const champion = steps.findLast((model) => model.status === "champion");
-  const baseline = steps.findLast((model) => model.promoted_at_ms <= nowMs - DAY_MS) ?? steps[0];
-  const comparable = champion && champion !== baseline && champion.anchored === baseline.anchored;
+export function championHistory(name, { periods = [], day_change: change } = {}, nowMs) {
   return {
-    name, steps, champion,
-    gain: comparable ? champion.elo - baseline.elo : 0,
-    sinceMs: baseline ? Math.max(baseline.promoted_at_ms, nowMs - DAY_MS) : nowMs,
+    name,
+    steps: periods.filter((period) => period.elo !== undefined),
+    champion: change ? periods.at(-1) : undefined,
+    gain: change?.elo ?? 0,
+    changes: change?.changes ?? 0,
+    rollbacks: change?.rollbacks ?? 0,
+    sinceMs: change?.since_ms ?? nowMs,
   };
 }
 
-export const championHistories = (configs, nowMs) => Object.entries(configs).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true })).map(([name, models]) => championHistory(name, models, nowMs));
+export const championHistories = (configs, nowMs) => Object.entries(configs).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true })).map(([name, champions]) => championHistory(name, champions, nowMs));
 
 /**
  * Describe the period that the gain covers: "since yesterday", or a shorter period if all champions are more recent.

@@ -83,19 +83,20 @@ export const machineHoursAxis = (unit) => ({
 });
 
 /**
- * Return the points in the visible range. Only the last point in each pixel column is kept, to bound the drawing time.
+ * Return the points in the visible range. To bound the drawing time, each pixel column of a line keeps only its last
+ * point. A `stepped` line keeps every point, because even a short step is part of its history.
  */
-function visiblePoints(points, x, from, to) {
+function visiblePoints(points, x, from, to, stepped) {
   const pointByPixel = new Map();
   let precedingPoint = null;
   for (const point of points) {
     if (point.x < from) precedingPoint = point;
     else if (point.x <= to) {
-      const pixel = Math.round(x(point.x));
+      const pixel = stepped ? pointByPixel.size : Math.round(x(point.x));
       pointByPixel.set(pixel, pointByPixel.get(pixel)?.gap ? { ...point, gap: true } : point);
     }
   }
-  return [...(precedingPoint ? [{ ...precedingPoint, x: from, mark: false }] : []), ...pointByPixel.values()];
+  return [...(precedingPoint ? [{ ...precedingPoint, x: from, mark: false, ringed: false }] : []), ...pointByPixel.values()];
 }
 
 /**
@@ -160,7 +161,7 @@ function pointAt(line, xValue) {
  * Draw a line chart. The values under the pointer or the keyboard cursor are shown below the chart.
  *
  * A line has a `name`, a current value `now`, a `note`, a style index `kind`, and `points` of the form {x, y, error,
- * low, high, mark, hollow, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`. A
+ * low, high, mark, hollow, ringed, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`. A
  * point with `gap` is not connected to the previous point. A `pointsOnly` line has no connecting segments, and the
  * `raw` points of a smoothed line are drawn faintly behind it. A `stepped` line can end early, at `until`. `guides`
  * lists horizontal lines as [value, label]. With `log`, the y-axis is logarithmic and omits values that are not positive.
@@ -169,8 +170,8 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   const [left, top, bottom] = [56, 18, 24];
   const right = width - (inlineLegend ? 210 : 10);
   const x = scale(from, to, left, right);
-  const drawablePoints = (points) => visiblePoints(log ? points.filter((point) => point.y > 0) : points, x, from, to);
-  const visibleLines = lines.map((line) => ({ ...line, points: line.until < from ? [] : drawablePoints(line.points), raw: line.raw ? drawablePoints(line.raw) : [] }));
+  const drawablePoints = (points, stepped) => visiblePoints(log ? points.filter((point) => point.y > 0) : points, x, from, to, stepped);
+  const visibleLines = lines.map((line) => ({ ...line, points: line.until < from ? [] : drawablePoints(line.points, line.stepped), raw: line.raw ? drawablePoints(line.raw) : [] }));
   const allPoints = visibleLines.flatMap((line) => line.points);
   const bound = (point, sign) => (sign > 0 ? point.high : point.low) ?? point.y + sign * (point.error ?? 0);
   const [toAxis, fromAxis] = log ? [Math.log10, (position) => 10 ** position] : [Number, Number];
@@ -239,7 +240,8 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
             ? svg("path", { class: "band", d: `${toPathData([...edge(1), ...edge(-1).reverse()])}Z` })
             : svg("line", { class: "interval", x1: x(points[0].x), x2: x(points[0].x), y1: y(bound(points[0], -1)), y2: y(bound(points[0], 1)) })),
           !line.pointsOnly && svg("path", { class: "series", d: toPathData(lineVertices(points, (point) => point.y, x, y, stepped, until)) }),
-          marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })));
+          marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })),
+          points.filter((point) => point.ringed).map((point) => svg("circle", { class: "ring", cx: x(point.x), cy: y(point.y), r: 7 })));
       }),
       legendLines.map((line, n) => svg("a", { href: line.href, class: `c${(line.kind ?? n) % SHAPES.length}` },
         shape(line.kind ?? n, right + 14, legendTops[n] - 4, 4, { class: "mark" }),

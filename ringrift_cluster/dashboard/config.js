@@ -3,7 +3,7 @@
 import { h, table, withInlineCode } from "./dom.js";
 import { withParams } from "./address.js";
 import { chart, chartWithLegend, historyPoints } from "./chart.js";
-import { championHistory } from "./champions.js";
+import { championHistory, explainPeriodMarks } from "./champions.js";
 import { modelButton } from "./download.js";
 import { branchesAddress, branchesLink, isGame, machineHoursUnit, parentGame } from "./branch_groups.js";
 import { lossCurves } from "./curves.js";
@@ -15,6 +15,7 @@ import { formatDuration, formatRating, formatTime, join, margin95, number, plura
 import { ago, chartWidth } from "./widgets.js";
 
 const MAX_GENERATIONS = 100;
+const MAX_PERIODS = 400;
 const MAX_TRAINING_RUNS = 5;
 // Matches loss metrics, except the baseline losses of a constant prediction.
 const LOSS_METRIC = /^(?!constant).*loss/;
@@ -86,8 +87,9 @@ export const config = {
   sources: () => [],
   async load(name) {
     const encoded = encodeURIComponent(name);
-    const [ratings, tests, trainingJobs, schedule, pipeline, games, [runs]] = await Promise.all([
+    const [ratings, champions, tests, trainingJobs, schedule, pipeline, games, [runs]] = await Promise.all([
       readCached(`elo/history?config=${encoded}&most=${MAX_GENERATIONS}`, 30),
+      readCached(`elo/champions?config=${encoded}&limit=${MAX_PERIODS}`, 30),
       readCached(`gauntlet/results?config=${encoded}&limit=${MAX_GENERATIONS}`, 30),
       readCached(`jobs?ended=true&work_type=training&config=${encoded}&limit=60`, 60),
       readCached("schedule", 30).catch(() => null),
@@ -95,10 +97,10 @@ export const config = {
       readCached(`metrics/history?series=${encodeURIComponent(`games_per_hour/${name}`)}&step=1800`, 60).catch(() => null),
       readRuns([name], MAX_TRAINING_RUNS),
     ]);
-    return { rows: ratings.configs[name].filter((row) => row.games), tests, trainings: trainingJobs, schedule, pipeline, games, runs };
+    return { rows: ratings.configs[name].filter((row) => row.games), champions: champions.configs[name], tests, trainings: trainingJobs, schedule, pipeline, games, runs };
   },
-  draw(name, { rows, tests, trainings: trainingJobs, schedule, pipeline, games, runs }) {
-    const history = championHistory(name, rows, store.status.clock_ms);
+  draw(name, { rows, champions, tests, trainings: trainingJobs, schedule, pipeline, games, runs }) {
+    const history = championHistory(name, champions, store.status.clock_ms);
     const { champion } = history;
     const totals = store.status.totals[name];
     const isEvaluationOnly = store.status.evaluation_only_configs.includes(name);
@@ -111,14 +113,15 @@ export const config = {
     const details = [...stages.map((stage) => [stage.stage, stage.state]), ...(configSchedule ? schedulingDetails(configSchedule) : [])].filter(([, value]) => value);
     return [
       h("header", { class: "view-header" },
-        h("h1", null, champion ? `${name}: ${line.now} Elo (95 % CI)${history.gain ? `, ${line.note}` : ""}` : `${name} ${isEvaluationOnly ? "only plays matches" : "has no rated champion yet"}`),
+        h("h1", null, champion ? `${name}: ${line.now} Elo (95 % CI)${history.changes ? `, ${line.note}` : ""}` : `${name} ${isEvaluationOnly ? "only plays matches" : "has no rated champion yet"}`),
         h("div", { class: "actions" }, h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && modelButton(champion.model, "Download champion"),
           hasScope("submit") && rows.length > 0 && h("a", { class: "button", href: `#cup/${encodeURIComponent(name)}` }, "Tournament …"), rangeButtons())),
       h("p", { class: "dim" }, join([
-        champion && `g${champion.generation} has been champion for ${formatDuration(store.status.clock_ms - champion.promoted_at_ms)}`,
+        champion && `g${champion.generation} has been champion for ${formatDuration(store.status.clock_ms - champion.started_at_ms)}`,
         totals && join([pluralize(totals.games, "game"), pluralize(totals.training_jobs, "training job"), pluralize(totals.promotions, "promotion")]),
         unpromoted.length > 0 && "hollow markers are candidates that were not promoted",
       ])),
+      explainPeriodMarks(history.steps) !== "" && h("p", { class: "dim" }, explainPeriodMarks(history.steps)),
       branchRelation(name),
       isEvaluationOnly && h("p", null, h("a", { href: withParams("#tests", { config: name }) }, `A/B tests of ${name}`)),
       (!isEvaluationOnly || rows.length > 0) && strengthChart([line, ...(unpromoted.length ? [{ name: "candidates", kind: 0, pointsOnly: true, points: unpromoted.map(modelPoint) }] : [])], `Elo of ${name}`),

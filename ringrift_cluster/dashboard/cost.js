@@ -3,7 +3,7 @@
 import { h, table, withInlineCode } from "./dom.js";
 import { branchesAddress, groupByGame } from "./branch_groups.js";
 import { store, toLocalTime } from "./polling.js";
-import { formatDuration, formatTime, pluralize, signed } from "./text.js";
+import { formatDuration, formatList, formatTime, pluralize, signed } from "./text.js";
 import { loading } from "./widgets.js";
 
 const HOUR_MS = 3_600_000;
@@ -37,17 +37,18 @@ export function costPanel() {
   if (!costs) return loading();
   const { bill } = costs;
   const rows = billRows(costs);
-  const [isPriced, hasEloChanges] = [hasPrice(bill), rows.some((row) => row.elo)];
+  const [isPriced, hasEloChanges] = [hasPrice(bill), rows.some((row) => row.elo !== undefined)];
   const columns = [
     ["Config", (row) => row.name],
     ["Time", (row) => formatDuration(row.cost.machine_ms)],
     isPriced && ["Cost", (row) => formatCost(row.cost)],
-    hasEloChanges && ["Elo", (row) => (row.elo ? signed(row.elo) : "–")],
+    hasEloChanges && ["Elo", (row) => (row.elo === undefined ? "–" : row.elo ? signed(row.elo) : "±0")],
     isPriced && hasEloChanges && ["Per Elo", (row) => (row.cost.cent_ms && row.elo > 0 ? formatMoney(row.cost.cent_ms / HOUR_MS / row.elo) : "–")],
   ].filter(Boolean);
   return [
     h("h2", null, isPriced ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : `${formatDuration(bill.machine_ms)} of machine time in ${describeCostPeriod(costs)}`, h("small", null, `as of ${formatTime(toLocalTime(costs.at_ms))}`)),
     table(columns.map(([title]) => title), rows.map((row) => columns.map(([, cell]) => cell(row))), [1, 2, 3, 4]),
+    costs.rollbacks.length > 0 && h("p", { class: "dim" }, `This period includes ${pluralize(costs.rollbacks.length, "rollback")} of ${formatList([...new Set(costs.rollbacks.map((period) => period.config))])}.`),
     isPriced && !costs.historical_prices && h("p", { class: "dim" }, "Below feature level 4, the current prices are applied to the whole period."),
     bill.unpriced_ms > 0 && h("p", { class: "dim" }, isPriced ? `The bill excludes ${formatDuration(bill.unpriced_ms)} on machines without a price. ` : "No machine has a price. ", withInlineCode(`To set one, run ${priceCommand("NAME")}`)),
   ];

@@ -3,6 +3,7 @@
 import { h, table } from "./dom.js";
 import { recordPath } from "./api.js";
 import { withModelDefaults } from "./api_defaults.js";
+import { isRollback } from "./champions.js";
 import { intervalBar, sprtBar } from "./chart.js";
 import { formatCost, hasPrice } from "./cost.js";
 import { modelButton } from "./download.js";
@@ -33,9 +34,8 @@ async function readAncestors(parent) {
 
 function describeStatus(model) {
   const { status, evidence } = model;
-  const since = model.promoted_at_ms && formatTime(toLocalTime(model.promoted_at_ms));
   const statusText = {
-    champion: `champion since ${since}`, former: `former champion, promoted ${since}`, rejected: "rejected", candidate: "awaiting gating match",
+    champion: `champion since ${formatTime(toLocalTime(model.promoted_at_ms))}`, former: "former champion", rejected: "rejected", candidate: "awaiting gating match",
   }[status] ?? status;
   return capitalize(join([statusText, evidence?.note, model.kept && "pinned", `created ${formatTime(toLocalTime(model.created_at_ms))}`]));
 }
@@ -65,11 +65,23 @@ function describeCost({ cost: usage }) {
   return `${formatCost(usage)}${usage.unpriced_ms ? `, plus ${formatDuration(usage.unpriced_ms)} on machines without a price` : ""}`;
 }
 
-function provenance({ model, derivation, names, missing }, parents, file) {
+function describePeriod(period, model) {
+  const start = `${period.is_start_exact === false ? "before " : ""}${formatTime(toLocalTime(period.started_at_ms))}`;
+  return join([
+    period.ended_at_ms ? `${start} to ${formatTime(toLocalTime(period.ended_at_ms))}` : `since ${start}`,
+    period.config !== model.config && `as g${period.generation} of ${period.config}`,
+    isRollback(period) && `restored by a rollback${period.reason ? ` (${period.reason})` : ""}`,
+    period.is_rolled_back && "ended by a rollback",
+    period.is_inferred && "inferred from older records",
+  ]);
+}
+
+function provenance({ model, derivation, names, missing, periods }, parents, file) {
   const commit = derivation?.commit ?? "";
   const lineage = [...parents].reverse();
   return h("dl", null, [
     ["Lineage", lineage.length > 0 && h("ul", { class: "line-of-models" }, lineage.map((ancestor) => h("li", null, link(ancestor.model.digest, modelName(ancestor.model)))), h("li", null, h("strong", null, modelName(model))))],
+    ["Champion", periods.length > 0 && periods.map((period) => h("div", null, describePeriod(period, model)))],
     ["Training data", derivation && describeTrainingData(derivation, model.created_at_ms, names)],
     ["Parameters", derivation && trainingParameters(derivation, parents[0])],
     ["Code version", commit ? [h("code", null, commit.includes(" ") ? commit : commit.slice(0, 12)), commit.endsWith("-dirty") && " with uncommitted changes"] : derivation?.version && h("code", null, shortenDigests(derivation.version))],

@@ -173,7 +173,7 @@ export const node = {
           h("div", { class: "node-metrics" }, METRICS.map(([key, title, format]) => {
             const series = `node/${name}/${key}`;
             const values = history?.series[series] ?? [];
-            const last = values.findLast((value) => value !== null);
+            const last = history?.summaries?.[series]?.last;
             return last === undefined ? null : h("a", { class: "figure", href: `#history/${encodeURIComponent(series)}` },
               h("span", { class: "label" }, title), h("span", { class: "value" }, format(last)), sparkline(values, `${title} over the last 24 hours`));
           })))),

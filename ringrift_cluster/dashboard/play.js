@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { post } from "./api.js";
 import { board, cellCenters, pieceIcon } from "./boards.js";
-import { championHistories } from "./champions.js";
+import { championHistory } from "./champions.js";
 import { sparkline } from "./chart.js";
 import { isGame } from "./branch_groups.js";
 import { scoreBars } from "./games.js";
@@ -134,8 +134,10 @@ function heading() {
 
 /** List the config's current and former champions, strongest first. */
 function opponentList(config) {
-  const [history] = championHistories({ [config]: store.champions?.configs[config] ?? [] }, store.status.clock_ms);
-  const champions = history.steps.toSorted((a, b) => b.elo - a.elo).slice(0, MAX_OPPONENTS);
+  const { steps } = championHistory(config, store.champions?.configs[config], store.status.clock_ms);
+  // An inherited model, or a model that a branch rollback returned to its branch, has no name in this config.
+  const ownPeriods = steps.filter((period) => period.cause !== "inherited" && !(period.cause === "branch_promotion" && period.is_rolled_back));
+  const champions = [...new Map(ownPeriods.map((period) => [period.model, period])).values()].toSorted((a, b) => b.elo - a.elo).slice(0, MAX_OPPONENTS);
   return champions.length > 1 && [h("h2", null, "Choose an opponent"),
     h("ul", { class: "next" }, champions.map((model) => h("li", { key: model.model },
       h("a", { href: playAddress(config, `g${model.generation}`), "aria-current": game.name === `g${model.generation}` ? "true" : null }, `g${model.generation}`),

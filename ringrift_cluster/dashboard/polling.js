@@ -26,7 +26,7 @@ const SOURCES = {
   history: { title: "metric history", path: "metrics/history?step=900", minIntervalS: 60, maxIntervalS: 60 },
   jobs: { title: "jobs", path: `search/jobs?status=${ACTIVE_JOBS}&limit=12`, minIntervalS: 9, maxIntervalS: 30 },
   pending: { title: "queue", path: "work/pending?limit=40", minIntervalS: 9, maxIntervalS: 60 },
-  champions: { title: "ratings", path: "elo/history?champions=true&most=200", minIntervalS: 20, maxIntervalS: 300 },
+  champions: { title: "ratings", path: "elo/champions?limit=200", minIntervalS: 20, maxIntervalS: 300 },
   tests: { title: "gating matches", path: "gauntlet/results?status=running&limit=12", minIntervalS: 14, maxIntervalS: 120 },
   pipeline: { title: "pipeline status", path: "pipeline/status", minIntervalS: 30, maxIntervalS: 60 },
   costs: { title: "costs", path: "costs?rows=false&nodes=false", minIntervalS: 120, maxIntervalS: 600 },

@@ -2,7 +2,7 @@
 
 import { h, withInlineCode } from "./dom.js";
 import { chart, chartWithLegend, sprtBar } from "./chart.js";
-import { championHistories, describePeriod, progressHeading } from "./champions.js";
+import { championHistories, describePeriod, describeRatedPeriod, explainPeriodMarks, isRollback, progressHeading } from "./champions.js";
 import { branchesLink, isGame } from "./branch_groups.js";
 import { describeMatch, gatingLink } from "./gauntlets.js";
 import { costPanel } from "./cost.js";
@@ -20,12 +20,13 @@ let selectedRange = 1;
 
 const selectRange = (index) => () => { selectedRange = index; dispatchEvent(new Event("draw")); };
 
-/** Build the chart line of one config's champion ratings, with a step at each promotion. */
+/** Build the chart line of one config's champion ratings, with a step at each change of champion. */
 export function championLine(history, kind) {
-  const points = history.steps.map((model) => ({
-    x: toLocalTime(model.promoted_at_ms), y: model.elo, error: margin95(model.stderr), tooltip: `${formatRating(model)} (95 % CI, g${model.generation})`,
+  const points = history.steps.map((period) => ({
+    x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), tooltip: describeRatedPeriod(period),
   }));
-  const gain = history.gain ? `${signed(history.gain)} ${describePeriod([history], store.status.clock_ms)}` : "no new champion since yesterday";
+  const change = `${history.gain ? signed(history.gain) : "±0"} ${describePeriod([history], store.status.clock_ms)}`;
+  const gain = history.changes ? change : "no new champion since yesterday";
   return {
     name: history.name, kind, points, stepped: true, href: `#config/${encodeURIComponent(history.name)}`,
     now: history.champion ? formatRating(history.champion) : "",
@@ -109,7 +110,7 @@ function gatingPanel() {
 
 export const strength = {
   title: "Strength",
-  sources: () => ["champions", "tests", "costs", ...(store.champions && !Object.values(store.champions.configs).flat().length ? ["pipeline"] : [])],
+  sources: () => ["champions", "tests", "costs", ...(store.champions && !Object.values(store.champions.configs).some((config) => config.day_change) ? ["pipeline"] : [])],
   draw() {
     const { status, champions } = store;
     if (!champions) return h("h1", null, "Loading…");
@@ -120,7 +121,8 @@ export const strength = {
     return [
       !isEvaluationOnly && [
         h("header", { class: "view-header" }, h("h1", null, progressHeading(histories, status.clock_ms)), rangeButtons()),
-        h("p", { class: "dim" }, "Elo rating of each game config's champion. Each step is a promotion. The band and ± show the 95 % confidence interval (CI)."),
+        h("p", { class: "dim" }, "Elo rating of each game config's champion. Each step is a change of champion. The band and ± show the 95 % confidence interval (CI). ",
+          explainPeriodMarks(histories.flatMap((history) => history.steps))),
         branchLinks(histories),
         strengthChart(lines, progressHeading(histories, status.clock_ms)),
         !lines.some((line) => line.points.length) && pipelineProgress(),

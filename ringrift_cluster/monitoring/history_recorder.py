@@ -65,7 +65,7 @@ class HistoryRecorder:
             await asyncio.to_thread(self._store.add_samples, minute, values)
             if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
                 self._last_trend_check_min = minute
-                self.alarms = await asyncio.to_thread(self._compute_trend_alerts, minute)
+                self.alarms = await asyncio.to_thread(self._compute_trend_alerts, minute, values)
         except (ReplicaError, DiskError) as error:
             log.warning("event=history_not_written reason=%s", error)
 
@@ -100,7 +100,7 @@ class HistoryRecorder:
         counters = {get_counter_name_for_rate(name): value for name, value in current_totals.items()}
         return {**metrics, **counters, **build_champion_elo_metrics(champions), **local_metrics}
 
-    def _compute_trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
+    def _compute_trend_alerts(self, minute: int, latest: dict[str, float]) -> tuple[Alarm, ...]:
         recent = self._store.read_series(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
-        day = self._store.read_series(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
-        return trends.find_trend_alerts(recent, day)
+        day = self._store.read_series(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute + 1, 1)
+        return trends.find_trend_alerts(recent, day, latest)

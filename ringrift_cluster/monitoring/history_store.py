@@ -16,6 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from executors.storage.disk_errors import diagnose_error, is_sqlite_corruption_error
+from ringrift_cluster.protocol.history import SeriesSummary
 
 log = logging.getLogger("ringrift.history")
 
@@ -87,12 +88,28 @@ class HistoryStore:
                 )
             series = {}
             for name in names:
-                rows = db.execute(
-                    "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
-                    (self._ids[name], begin_min - REWRITE_INTERVAL_MIN, end_min),
-                ).fetchall()
+                rows = self._read_samples(db, name, begin_min, end_min)
                 series[name] = compute_mean_per_interval(rows, begin_min, end_min, step_min)
             return series
+
+    def summarize_series(self, names: Iterable[str], begin_min: int, end_min: int) -> dict[str, SeriesSummary]:
+        """Summarize the samples from `begin_min` up to `end_min`, omitting series without any. Raises DiskError."""
+        summaries = {}
+        with self._open_transaction() as db:
+            for name in sorted(self._ids.keys() & set(names)):
+                rows = self._read_samples(db, name, begin_min, end_min)
+                # Of the samples up to `begin_min`, only the last is still valid in the period.
+                first = max(sum(minute <= begin_min for minute, _ in rows) - 1, 0)
+                if samples := [value for _, value in rows[first:]]:
+                    summaries[name] = SeriesSummary(samples[-1], min(samples), max(samples))
+        return summaries
+
+    def _read_samples(self, db: sqlite3.Connection, name: str, begin_min: int, end_min: int) -> list[tuple[int, float]]:
+        """Return the minute and value of each sample that can be valid in a period, oldest first."""
+        return db.execute(
+            "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
+            (self._ids[name], begin_min - REWRITE_INTERVAL_MIN, end_min),
+        ).fetchall()
 
     def read_counters_at(self, counters: Iterable[str], minute: int) -> dict[str, int]:
         """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskError."""

@@ -20,7 +20,7 @@ class RatingFit(NamedTuple):
     """The fitted ratings of one game config or match plan.
 
     `all` lists every player, best first. `models` lists each model with its most-played settings, by generation.
-    `champions` lists the promoted models in order of promotion.
+    `champions` lists the current and former champions by the start of their latest period.
     """
 
     all: list[Ranking]

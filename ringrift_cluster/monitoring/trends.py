@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 from statistics import linear_regression
 
 from statemachine.query_results import Alarm
 
-#: Trends are computed from means over `STEP_MIN` within the last `WINDOW_MIN`, and from one day of ratings.
+#: Trends are computed from means over `STEP_MIN` within the last `WINDOW_MIN`, and from one day of rating samples.
 STEP_MIN = 10
 WINDOW_MIN = 180
 DAY_MIN = 24 * 60
@@ -27,10 +27,10 @@ DAILY_PATTERNS = ("elo/*", "elo_error/*")
 GIB = 2**30
 
 
-def forecast_hours_until_zero(values: Sequence[float | None]) -> float | None:
-    """Return the hours until a linear trend of the values reaches zero, or None if they are not falling steadily."""
+def forecast_hours_until_zero(values: Sequence[float | None], current: float) -> float | None:
+    """Return the hours until `current` reaches zero at the trend of `values`, or None unless they fall steadily."""
     points = [(n * STEP_MIN / 60, value) for n, value in enumerate(values) if value is not None]
-    if len(points) < MIN_SAMPLES or points[-1][1] <= 0:
+    if len(points) < MIN_SAMPLES or current <= 0:
         return None
     hours, samples = zip(*points, strict=True)
     slope = float(linear_regression(hours, samples).slope)
@@ -38,19 +38,22 @@ def forecast_hours_until_zero(values: Sequence[float | None]) -> float | None:
     falls, rises = sum(step < 0 for step in deltas), sum(step > 0 for step in deltas)
     if slope >= 0 or falls < 3 or rises > falls // 2:
         return None
-    return float(samples[-1]) / -slope
+    return current / -slope
 
 
-def find_trend_alerts(recent: Series, day: Series) -> tuple[Alarm, ...]:
-    """Return the alerts for predicted problems, most urgent first."""
+def find_trend_alerts(recent: Series, day: Series, latest: Mapping[str, float] | None = None) -> tuple[Alarm, ...]:
+    """Return the alerts for predicted problems, most urgent first.
+
+    `recent` has means over `STEP_MIN`, `day` has one sample per minute, and `latest` has each series' newest sample.
+    """
     return (
-        *_forecast_disk_and_memory_alarms(recent),
+        *_forecast_disk_and_memory_alarms(recent, latest or {}),
         *_find_queue_growth_alarms(recent.get("pending", ())),
         *_find_rating_decline_alarms(day),
     )
 
 
-def _forecast_disk_and_memory_alarms(recent: Series) -> Iterator[Alarm]:
+def _forecast_disk_and_memory_alarms(recent: Series, latest: Mapping[str, float]) -> Iterator[Alarm]:
     for metric, kind, advice in (
         ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
         ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
@@ -59,11 +62,13 @@ def _forecast_disk_and_memory_alarms(recent: Series) -> Iterator[Alarm]:
         for name, values in recent.items():
             if not name.endswith(f"/{metric}"):
                 continue
-            hours = forecast_hours_until_zero(values)
+            last_mean = next((value for value in reversed(values) if value is not None), 0.0)
+            free_bytes = latest.get(name, last_mean)
+            hours = forecast_hours_until_zero(values, free_bytes)
             if hours is not None and hours <= FORECAST_HORIZON_H:
                 # The series is named `node/NODE/METRIC`.
                 node = name.split("/", 1)[1].rpartition("/")[0]
-                forecasts[node] = (hours, values[-1] or 0)
+                forecasts[node] = (hours, free_bytes)
         if forecasts:
             soonest_node = min(forecasts, key=lambda name: forecasts[name][0])
             hours, free_bytes = forecasts[soonest_node]
@@ -85,7 +90,8 @@ def _find_queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm
     first, last = half_hour_means[0], half_hour_means[-1]
     if all(b > a for a, b in pairwise(half_hour_means)) and last >= max(2 * first, first + MIN_QUEUE_GROWTH):
         text = (
-            f"the work queue keeps growing: pending items rose from {first:.0f} to {last:.0f} in {WINDOW_MIN // 60} h"
+            f"the work queue keeps growing: the average number of pending items rose from {first:.0f} to {last:.0f} "
+            f"in {WINDOW_MIN // 60} h"
         )
         yield Alarm.of("queue_growing", round(last), text, "; add machines or submit less work")
 
@@ -95,15 +101,20 @@ def _find_rating_decline_alarms(day: Series) -> Iterator[Alarm]:
     declines = []
     for name, values in day.items():
         kind, _, config = name.partition("/")
-        ratings = [value for value in values if value is not None]
-        if kind != "elo" or len(ratings) < 2:
+        if kind != "elo":
             continue
-        standard_error = next(
-            (value for value in reversed(day.get(f"elo_error/{config}", ())) if value is not None), 0.0
+        errors = day.get(f"elo_error/{config}", ())
+        samples = [(elo, error or 0.0) for elo, error in zip_longest(values, errors) if elo is not None]
+        if len(samples) < 2:
+            continue
+        current_elo, current_error = samples[-1]
+        # A new champion's first ratings rest on few games, so an earlier sample counts with its own error too.
+        is_significant = any(
+            elo - current_elo >= max(MIN_ELO_DECLINE, 3 * error, 3 * current_error) for elo, error in samples
         )
-        decline = max(ratings) - ratings[-1]
-        if decline >= max(MIN_ELO_DECLINE, 3 * standard_error):
-            declines.append((decline, config, ratings[-1]))
+        if is_significant:
+            peak_elo = max(elo for elo, _ in samples)
+            declines.append((peak_elo - current_elo, config, current_elo))
     if declines:
         decline, config, current_elo = max(declines)
         text = f"the champion of {config} is rated {current_elo:.0f}, which is {decline:.0f} Elo below the 24-hour peak"

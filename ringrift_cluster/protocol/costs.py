@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.champions import ChampionPeriodView
 from statemachine.schema.models import Cost
 
 
@@ -56,7 +57,7 @@ class CostTable(Struct, frozen=True):
     total: Cost
     #: The cost of the jobs for each combination of game config and node.
     rows: list[CostRow]
-    #: The Elo gain of each config's champion since the start of the period.
+    #: The rating of each config's champion minus the rating of its champion at the start of the period.
     elo: dict[str, float]
     #: The ISO 4217 code of the currency. Amounts are in hundredths of it.
     currency: str = "USD"
@@ -72,3 +73,5 @@ class CostTable(Struct, frozen=True):
     historical_prices: bool = False
     #: The end of the period, on the cluster clock.
     at_ms: int = 0
+    #: The periods as champion that a rollback started in this period, by config and then oldest first.
+    rollbacks: list[ChampionPeriodView] = []

@@ -15,7 +15,7 @@ class RankingQuery(View, frozen=True, kw_only=True):
 
 
 class GenerationsQuery(RankingQuery, frozen=True, kw_only=True):
-    champions: Annotated[bool, Meta(description="Return only current and former champions, in promotion order.")] = (
+    champions: Annotated[bool, Meta(description="Return only current and former champions, the current one last.")] = (
         False
     )
     model: Annotated[str, Meta(max_length=64, description="Return only the model with this sha256.")] = ""
@@ -53,13 +53,13 @@ class Generation(Struct, frozen=True):
     #: Whether the rating is comparable with the ratings of other configs and of baselines.
     anchored: bool
     created_at_ms: int
-    #: 0 if the model was never champion.
+    #: The start of the model's latest period as champion, by promotion or rollback. 0 if it was never champion.
     promoted_at_ms: int
-    #: GPU-hours that the config had used by that time, measured in the same way as for experiment branches.
+    #: GPU-hours that the config had used at the model's promotion, measured as for experiment branches.
     gpu_hours: float = 0
 
 
 class EloHistory(Struct, frozen=True):
-    """The models of each config, oldest generation first. A list of only champions is in promotion order."""
+    """The models of each config, oldest generation first. A list of only champions is sorted by `promoted_at_ms`."""
 
     configs: dict[str, list[Generation]]

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from ringrift_cluster.protocol.champions import ChampionPeriodView
 from statemachine.query_results import Alarm
 
 WEEK_S = 7 * 86_400
@@ -36,6 +37,14 @@ class HistoryQuery(
     ] = 0
 
 
+class SeriesSummary(Struct, frozen=True):
+    """The newest, lowest and highest sample of a metric in a period. They do not depend on `step`."""
+
+    last: float
+    min: float
+    max: float
+
+
 class History(Struct, frozen=True, rename={"begin": "from"}):
     """Time series of metrics. Value N is the mean over `step` seconds, starting N steps after `from`.
 
@@ -52,3 +61,11 @@ class History(Struct, frozen=True, rename={"begin": "from"}):
     warnings: tuple[Alarm, ...] = ()
     #: The total number of games in the period, by rate series. Omitted if the start or the end has no sample.
     counts: dict[str, int] = {}
+    #: The summary of each series that has samples in the period.
+    summaries: dict[str, SeriesSummary] = {}
+    #: The periods as champion that a rollback started in the period, for the configs of the `elo/` series.
+    rollbacks: list[ChampionPeriodView] = []
+    #: The time of the response, on the cluster clock that `rollbacks` use.
+    clock_ms: int = 0
+    #: The same time in Unix milliseconds.
+    wall_ms: int = 0

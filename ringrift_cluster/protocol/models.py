@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
+from ringrift_cluster.protocol.champions import ChampionPeriodView
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Derivation, Model
 from statemachine.types import Digest, Id, Short
@@ -26,6 +27,8 @@ class ModelList(Struct, frozen=True):
     #: The digest of each game config's champion.
     champions: dict[str, str]
     next: str
+    #: The periods in which the listed models were champion of their configs, oldest first.
+    periods: list[ChampionPeriodView] = []
 
 
 class ModelQuery(View, frozen=True, kw_only=True):
@@ -65,6 +68,8 @@ class ModelView(Struct, frozen=True):
     opponents: list[Opponent] = []
     #: The ISO 4217 code of the currency of `derivation.cost`.
     currency: str = "USD"
+    #: The periods in which the model was champion of its config or of that config's parent, oldest first.
+    periods: list[ChampionPeriodView] = []
 
 
 #: A model name: `champion`, a generation such as `g12`, or at least 6 leading digits of a sha256.

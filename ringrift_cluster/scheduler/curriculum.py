@@ -5,11 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from functools import lru_cache
+from itertools import islice
 
 from msgspec import Struct
 
 from statemachine.accounting.speeds import HOUR_MS
+from statemachine.champions.periods import iter_line_of_champions
 from statemachine.evaluation.elo import compute_rankings
+from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
@@ -23,7 +26,7 @@ MIN_MODELS = 3
 
 
 class LearningProgress(Struct, frozen=True):
-    """The Elo gained by a config's recent models, and the GPU time spent. Rejected models count as no gain."""
+    """The Elo gained by a config's recent models, and the GPU time spent. Rejected and undone models gain nothing."""
 
     elo: float = 0.0
     gpu_hours: float = 0.0
@@ -59,10 +62,12 @@ def estimate_learning_progress(state: State, config: str) -> LearningProgress:
 
     gains = []
     variance = 0.0
+    line_of_champions = set(islice(iter_line_of_champions(state, config), 2 * MAX_MODELS))
     for model in measured_models:
         gain = error = 0.0
         gauntlet = find_gauntlet_that_promoted_model(state, model)
-        if gauntlet and gauntlet.tally:
+        is_undone = state.cluster.supports(CHAMPION_PERIODS) and model.digest not in line_of_champions
+        if gauntlet and gauntlet.tally and not is_undone:
             gain, error = estimate_elo_gain(gauntlet.tally)
         gains.append(gain)
         variance += error**2

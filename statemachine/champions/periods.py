@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 from statemachine.champions.inference import infer_champion_periods
 from statemachine.feature_levels import CHAMPION_PERIODS
-from statemachine.schema.champions import ChampionPeriod, PeriodCause, champion_period_key
+from statemachine.schema.champions import ROLLBACK_CAUSES, ChampionPeriod, PeriodCause, champion_period_key
 from statemachine.schema.figures import Spent
 from statemachine.state import State, Txn
 
@@ -49,6 +49,22 @@ def iter_stored_periods_newest_first(state: State, config: str) -> Iterator[Cham
     """Yield a config's stored periods, starting with the current one. There are none below feature level 5."""
     for number in range(state.index.champion_period_counts.get(config, 0), 0, -1):
         yield state.champion_periods[champion_period_key(config, number)]
+
+
+def iter_line_of_champions(state: State, config: str) -> Iterator[str]:
+    """Yield the champion, the model that its promotion replaced, and so on. Undone promotions are skipped.
+
+    The line ends before a model that a branch inherited. It is empty below feature level 5.
+    """
+    restored = ""
+    for period in iter_stored_periods_newest_first(state, config):
+        if restored not in ("", period.model):
+            continue
+        if period.cause is PeriodCause.INHERITED:
+            return
+        if not restored:
+            yield period.model
+        restored = period.model if period.cause in ROLLBACK_CAUSES else ""
 
 
 def list_champion_periods(state: State, configs: Collection[str]) -> dict[str, list[ChampionPeriod]]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import islice, pairwise
 from typing import NamedTuple
 
+from statemachine.champions.periods import iter_line_of_champions
+from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.models.registry import UNGATED
 from statemachine.schema.matches import pair_key
 from statemachine.schema.models import Model
@@ -47,10 +49,8 @@ def check_ungated_champions_for_regression(
     champion = state.models.get(state.index.champions.get(key, ""))
     if champion is None or champion.evidence is None or champion.evidence.kind != UNGATED:
         return None, None
-    newest = (state.models[digest] for _, digest in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
-    promoted = sorted((model for model in newest if model.promoted_at_ms), key=lambda m: (m.promoted_at_ms, m.seq))
     latest = regression = None
-    for previous, model in pairwise(promoted):
+    for previous, model in pairwise(_list_recent_champions(state, key)):
         reference = regression.reference if regression else previous
         latest = _collect_head_to_head_results(state, key, config, model, reference)
         if latest.is_regression:
@@ -58,6 +58,15 @@ def check_ungated_champions_for_regression(
         elif latest.games and latest.won >= latest.lost:
             regression = None
     return latest, regression
+
+
+def _list_recent_champions(state: State, key: str) -> list[Model]:
+    """Return the latest champions that led to the current one, oldest first."""
+    if state.cluster.supports(CHAMPION_PERIODS):
+        line = islice(iter_line_of_champions(state, key), MAX_MODELS)
+        return [state.models[digest] for digest in line][::-1]
+    newest = (state.models[digest] for _, digest in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
+    return sorted((model for model in newest if model.promoted_at_ms), key=lambda m: (m.promoted_at_ms, m.seq))
 
 
 def _collect_head_to_head_results(

@@ -12,10 +12,11 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.bill import JobCharge, compute_job_charge, compute_node_bill
+from ringrift_cluster.protocol.champions import ChampionPeriodView
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
-from statemachine.evaluation.elo import get_config_match_results, select_most_reliable_rankings
 from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.models import Cost
 from statemachine.state import State
@@ -86,11 +87,12 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
     bills = await read_state_per_key(call, list_node_name_chunks, compute_node_bills, query)
     nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]
     nodes.sort(key=lambda node: (*_descending_cost_sort_key(node.bill), node.node))
+    elo_gains, rollbacks = await _read_champion_changes(call, since_ms)
     return CostTable(
         hours=period_ms / 3_600_000,
         total=costs.sum_costs(row.cost for row in rows),
         rows=rows,
-        elo=await _compute_elo_gains(call, since_ms),
+        elo=elo_gains,
         currency=currency,
         bill=costs.sum_costs(node.bill for node in nodes),
         idle=costs.sum_costs(node.idle for node in nodes),
@@ -98,6 +100,7 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
         configs=_sum_costs_by_config(rows),
         historical_prices=level >= PRICE_HISTORY,
         at_ms=end_ms,
+        rollbacks=rollbacks,
     )
 
 
@@ -119,21 +122,19 @@ def _sum_costs_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
     return sorted(sums, key=lambda row: (*_descending_cost_sort_key(row.cost), row.config))
 
 
-async def _compute_elo_gains(call: RequestContext, since_ms: int) -> dict[str, float]:
-    """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`.
-
-    If a config had no rated champion at that time, the gain is measured from its first rated champion.
-    """
+async def _read_champion_changes(
+    call: RequestContext, since_ms: int
+) -> tuple[dict[str, float], list[ChampionPeriodView]]:
+    """Return the Elo gain of each config whose champion has changed since `since_ms`, and the rollbacks since then."""
     gains = {}
-    for results in await read_state_per_key(
-        call, lambda state: sorted(state.index.champions), get_config_match_results
+    rollbacks = []
+    for results, periods in await read_state_per_key(
+        call, lambda state: sorted(state.index.champions), champion_history.read_results_and_periods
     ):
-        rankings = select_most_reliable_rankings(await call.services.ratings.get_rankings(results))
-        ratings = {row.model: row.elo for row in rankings if row.anchored}
-        promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
-        earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]
-        candidates = [*earlier_champions[-1:], *(digest for at_ms, digest in promoted if at_ms > since_ms)]
-        rated = [digest for digest in candidates if digest in ratings]
-        if len(rated) > 1 and rated[-1] == candidates[-1]:
-            gains[results.config] = round(ratings[rated[-1]] - ratings[rated[0]], 1)
-    return gains
+        ratings = await champion_history.rate_champions(call.services.ratings, results, periods)
+        anchored_ratings = {digest: rating for digest, rating in ratings.items() if rating.anchored}
+        change = champion_history.compute_elo_change(periods, anchored_ratings, since_ms)
+        if change is not None and change.changes:
+            gains[results.config] = change.elo
+        rollbacks += champion_history.list_rollbacks(periods, since_ms)
+    return gains, rollbacks

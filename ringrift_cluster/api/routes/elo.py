@@ -11,7 +11,9 @@ from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
+from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.protocol.base import Outcome
+from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery, ConfigChampions
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
@@ -20,6 +22,8 @@ from statemachine.query_results import Ranking
 from statemachine.schema.figures import Spent
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)
+
+DAY_MS = 24 * HOUR_MS
 
 
 @router.get("/elo/rankings", dependencies=[READ])
@@ -41,7 +45,8 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
     """Get Elo ratings by model generation.
 
     Each model is rated with the search settings that it has played with most often. The ratings use all games to date,
-    so later games can change the ratings of earlier generations.
+    so later games can change the ratings of earlier generations. Each model is listed once; `GET /elo/champions` lists
+    every period as champion.
     """
 
     generations: dict[str, list[Generation]] = {}
@@ -68,6 +73,29 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
             for ranking in _downsample_rankings(rankings, query.most)
         ]
     return EloHistory(generations)
+
+
+@router.get("/elo/champions", dependencies=[READ])
+async def get_champion_history(call: CurrentCall, query: Query[ChampionHistoryQuery]) -> ChampionHistory:
+    """List every period as champion, with its cause and rating.
+
+    A promotion or a rollback adds a period and changes no earlier period. The ratings use all games to date.
+    """
+    histories = await read_state_per_key(
+        call, lambda state: resolve_config_filter(state, query.config), champion_history.read_results_and_periods, query
+    )
+    day_start_ms = call.services.replica.status().clock_ms - DAY_MS
+    configs = {}
+    for results, periods in histories:
+        ratings = await champion_history.rate_champions(call.services.ratings, results, periods)
+        views = [
+            champion_history.build_period_view(periods, position, ratings.get(periods[position].model))
+            for position in champion_history.sample_period_positions(periods, query.limit)
+        ]
+        configs[results.config] = ConfigChampions(
+            views, champion_history.compute_elo_change(periods, ratings, day_start_ms)
+        )
+    return ChampionHistory(configs)
 
 
 def _downsample_rankings(rows: list[Ranking], max_rows: int) -> list[Ranking]:

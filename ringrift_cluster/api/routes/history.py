@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 
 from fastapi import APIRouter, Response
@@ -12,11 +13,13 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import split_commas
+from ringrift_cluster.api.reads import read_state_per_key, split_commas
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.history_metrics import get_counter_name_for_rate, read_cumulative_game_counts
 from ringrift_cluster.monitoring.history_store import MINUTE_S
-from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery
+from ringrift_cluster.protocol.champions import ChampionPeriodView
+from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery, SeriesSummary
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.replica import ReplicaError
@@ -35,33 +38,74 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
     """Get metric values over time.
 
     One value per minute is retained for a week. Each voter records its own history, which has gaps for periods when
-    that voter was down.
+    that voter was down. `series` has the mean of each interval, and `summaries` has the last, lowest and highest
+    sample. If the period ends now, the summary of an `elo/` series includes the champion's current rating.
     """
     store = call.services.history
     if store is None:
         return await _forward_to_voter(call)
-    now_s = call.services.wall_ms() // 1000
+    wall_ms = call.services.wall_ms()
+    clock_ms = call.services.replica.status().clock_ms
+    now_s = wall_ms // 1000
     begin, end = (at if at > 0 else now_s + at for at in (query.begin, query.end))
     begin = max(begin, now_s - WEEK_S) // MINUTE_S
     end = max(min(end, now_s) // MINUTE_S, begin)
     step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // DEFAULT_VALUES_PER_SERIES), 1)
     first = begin - begin % step
+    ends_now = end == now_s // MINUTE_S
     try:
         series = await asyncio.to_thread(store.read_series, split_commas(query.series), first, end, step, MAX_VALUES)
+        summaries = await asyncio.to_thread(store.summarize_series, series, begin, end + 1 if ends_now else end)
         counters = {get_counter_name_for_rate(name): name for name in series if get_counter_name_for_rate(name) != name}
         before, after = [await asyncio.to_thread(store.read_counters_at, counters, minute) for minute in (begin, end)]
     except OverflowError as error:
         raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
     except DiskError as error:
         raise Problem("unreachable", f"cannot read this voter's metric history: {error}") from None
-    if end == now_s // MINUTE_S:
+    if ends_now:
         # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
         # stopped.
         with suppress(ReplicaError):
             current_totals = (await call.services.replica.read(read_cumulative_game_counts)).value
             after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
     counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
-    return History(first * MINUTE_S, step * MINUTE_S, series, call.services.trends(), counts)
+    since_ms = begin * MINUTE_S * 1000 - wall_ms + clock_ms
+    until_ms = clock_ms if ends_now else end * MINUTE_S * 1000 - wall_ms + clock_ms
+    current_ratings, rollbacks = await _read_champions_of_series(call, series, since_ms, until_ms)
+    if ends_now:
+        # A champion that is less than a minute old has no sample yet.
+        for name, elo in current_ratings.items():
+            summary = summaries.get(name, SeriesSummary(elo, elo, elo))
+            summaries[name] = SeriesSummary(elo, min(summary.min, elo), max(summary.max, elo))
+    return History(
+        begin=first * MINUTE_S,
+        step=step * MINUTE_S,
+        series=series,
+        warnings=call.services.trends(),
+        counts=counts,
+        summaries=summaries,
+        rollbacks=rollbacks,
+        clock_ms=clock_ms,
+        wall_ms=wall_ms,
+    )
+
+
+async def _read_champions_of_series(
+    call: RequestContext, names: Iterable[str], since_ms: int, until_ms: int
+) -> tuple[dict[str, float], list[ChampionPeriodView]]:
+    """Return the current value of each `elo/` series, and the rollbacks of its config in a time range."""
+    configs = [name.removeprefix("elo/") for name in names if name.startswith("elo/")]
+    current_ratings = {}
+    rollbacks = []
+    # The samples remain readable after the replica has stopped.
+    with suppress(ReplicaError):
+        histories = await read_state_per_key(call, lambda state: configs, champion_history.read_results_and_periods)
+        for results, periods in histories:
+            rollbacks += champion_history.list_rollbacks(periods, since_ms, until_ms)
+            ratings = await champion_history.rate_champions(call.services.ratings, results, periods[-1:])
+            if periods and periods[-1].model in ratings:
+                current_ratings[f"elo/{results.config}"] = round(ratings[periods[-1].model].elo, 1)
+    return current_ratings, rollbacks
 
 
 async def _forward_to_voter(call: RequestContext) -> Response:

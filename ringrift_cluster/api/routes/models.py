@@ -12,6 +12,7 @@ from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated
+from ringrift_cluster.monitoring.champion_history import list_periods_of_models
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.models import (
@@ -51,7 +52,11 @@ def list_models(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
     models, after = paginate(
         state.models, query, lambda model: query.config in ("", model.config) and query.status in ("", model.status)
     )
-    return ModelList(models, dict(state.index.champions), after)
+    promoted = [model for model in models if model.promoted_at_ms]
+    periods = list_periods_of_models(state, {model.config for model in promoted}, {model.digest for model in promoted})
+    configs = {model.digest: model.config for model in promoted}
+    own_periods = [period for period in periods if period.config == configs[period.model]]
+    return ModelList(models, dict(state.index.champions), after, own_periods)
 
 
 @router.get("/models/{digest}", dependencies=[READ])
@@ -78,7 +83,8 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
         derivation,
     )
     obstacle = reproductions.explain_why_not_reproducible(state, model)
-    return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency)
+    periods = list_periods_of_models(state, {model.config, state.index.root_config(model.config)}, {model.digest})
+    return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency, periods)
 
 
 def _summarize_results_by_opponent(state: State, model: Model) -> list[Opponent]:

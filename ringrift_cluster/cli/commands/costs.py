@@ -9,6 +9,7 @@ from typing import Annotated
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
+from ringrift_cluster.cli.render.champions import format_rollbacks
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -49,6 +50,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
         has_unit_cost = elo > 0 and spent[config]
         unit_cost = f", {format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
         yield f"{format_config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
+    yield from format_rollbacks(value.rollbacks, value.at_ms)
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
         more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
         yield (

@@ -8,12 +8,14 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.render.champions import format_rollbacks
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History
 
 BARS = "▁▂▃▄▅▆▇█"
-#: Number of samples that fit on one terminal line.
+ROLLBACK_MARK = "R"
+#: Number of intervals that fit on one terminal line.
 WIDTH = 48
 
 
@@ -25,7 +27,10 @@ def show_metric_history(
     hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24,
     day: Annotated[str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.")] = "",
 ) -> None:
-    """Show metrics for recent hours or a day of the past week."""
+    """Show metrics for recent hours or a day of the past week.
+
+    The columns last, min and max are samples. The trend shows the mean of each interval, and R marks a rollback.
+    """
     patterns = series or [*DEFAULT_SERIES, "games_per_hour/*", "elo/*"]
     begin, end = parse_day_to_time_range(day, datetime.now()) if day else (-round(hours * 3600), 0)
     call.emit(
@@ -51,30 +56,41 @@ def parse_day_to_time_range(text: str, now: datetime) -> tuple[int, int]:
 
 
 def _format_history_report(value: History) -> Iterable[Printable]:
-    rows = [
-        (name, values, [sample for sample in values if sample is not None]) for name, values in value.series.items()
+    names = [
+        name
+        for name, means in value.series.items()
+        if name in value.summaries or any(mean is not None for mean in means)
     ]
     yield Table(
         ["series", "last", "min", "max", "total", "trend"],
-        (
-            (
-                name,
-                *(Quantity(f"{sample:,.0f}") for sample in (samples[-1], min(samples), max(samples))),
-                Quantity(f"{value.counts[name]:,}" if name in value.counts else ""),
-                render_sparkline(values),
-            )
-            for name, values, samples in rows
-            if samples
-        ),
+        (_format_series_row(value, name) for name in names),
         empty="no samples were recorded for this query; voters sample their metrics once a minute",
     )
+    if names and not value.summaries:
+        yield "this voter's release reports only averages; upgrade it to see last, min and max"
+    if value.rollbacks:
+        yield f"{ROLLBACK_MARK} marks a rollback:"
+        yield from format_rollbacks(value.rollbacks, value.clock_ms)
     for warning in value.warnings:
         yield f"! {warning.sentence}"
+
+
+def _format_series_row(value: History, name: str) -> list[str]:
+    summary = value.summaries.get(name)
+    figures = [f"{sample:,.0f}" for sample in (summary.last, summary.min, summary.max)] if summary else ["", "", ""]
+    total = f"{value.counts[name]:,}" if name in value.counts else ""
+    trend = list(render_sparkline(value.series[name]))
+    for rollback in value.rollbacks:
+        if name == f"elo/{rollback.config}" and trend:
+            rollback_s = (rollback.started_at_ms - value.clock_ms + value.wall_ms) // 1000
+            interval = (rollback_s - value.begin) // value.step
+            trend[min(interval, len(trend) - 1)] = ROLLBACK_MARK
+    return [name, *map(Quantity, (*figures, total)), "".join(trend)]
 
 
 def render_sparkline(values: Sequence[float | None]) -> str:
     """Render the values as a sparkline, with a space for each missing value."""
     samples = [value for value in values if value is not None]
-    low, high = min(samples), max(samples)
+    low, high = min(samples, default=0), max(samples, default=0)
     step = (high - low) / (len(BARS) - 1) or 1
     return "".join(" " if value is None else BARS[round((value - low) / step)] for value in values)

@@ -28,6 +28,7 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.render.champions import format_period, format_period_start
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.output import make_outcome_renderer
@@ -35,6 +36,7 @@ from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.schema.champions import ROLLBACK_CAUSES
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.tallies import wins_draws_losses
@@ -58,10 +60,21 @@ app = Group(help="Manage trained models.")
 def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first (the default subcommand)."""
     page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
-    columns = "config gen status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
+    now_ms = 0 if call.as_json else call.client.raft_state().clock_ms
+    promotions: dict[str, str] = {}
+    rollbacks: dict[str, str] = {}
+    for period in page.periods:
+        if period.cause in ROLLBACK_CAUSES:
+            rollbacks[period.model] = format_period_start(period, now_ms)
+        else:
+            promotions.setdefault(period.model, format_period_start(period, now_ms))
+    restored_column = "restored" if rollbacks else ""
+    columns = f"config gen status model=digest made=created_at_ms:ago promoted {restored_column} parent evidence"
     names = {(row.config, row.digest): f"g{row.generation}" for row in page.models}
     cells: Cells = {
         "gen": lambda row: names[row.config, row.digest],
+        "promoted": lambda row: promotions.get(row.digest, ""),
+        "restored": lambda row: rollbacks.get(row.digest, ""),
         "parent": lambda row: names.get((row.config, row.parent), row.parent),
         "evidence": _explain_model_status,
     }
@@ -96,7 +109,8 @@ def _split_model_argument(words: list[str]) -> tuple[str, str]:
 def show_model(call: CliContext, model: ModelArgument) -> None:
     """Show a model's provenance and why it was promoted.
 
-    The output includes the model's code version, parameters, games, parent, machine time and gating match.
+    The output includes the model's code version, parameters, games, parent, machine time and gating match, and every
+    period in which it was champion.
     """
     config, name = _split_model_argument(model)
     view = call.client.model(name, ModelQuery(config=config))
@@ -105,15 +119,17 @@ def show_model(call: CliContext, model: ModelArgument) -> None:
 
 def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     model = value.model
-    promoted = f", promoted {format_time_ago(model.promoted_at_ms, now_ms)}" if model.promoted_at_ms else ""
     parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
     origin = "trained" if model.work else "imported"
     kept = "; protected from deletion" if model.kept else ""
     yield (
-        f"{model.config} g{model.generation} is {_STATUS[model.status]}{promoted}, "
+        f"{model.config} g{model.generation} is {_STATUS[model.status]}, "
         f"{origin} {format_time_ago(model.created_at_ms, now_ms)}{parent}{kept}"
     )
     lines = [("sha256", model.digest)]
+    for period in value.periods:
+        other_config = "" if period.config == model.config else f"as g{period.generation} of {period.config} "
+        lines.append(("champion", other_config + format_period(period, now_ms)))
     if value.derivation is not None:
         lines += format_provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
         lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))

@@ -7,6 +7,7 @@ from ringrift_cluster.client.operations.operation import OperationGroup, fill_in
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
+from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 from ringrift_cluster.protocol.gauntlets import GauntletCancel, GauntletFilter, GauntletList, GauntletQuery, GauntletRun
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding, Voiding
@@ -88,6 +89,11 @@ class ModelOperations(OperationGroup):
     def elo_history(self, query: RankingQuery = RankingQuery()) -> Flow[EloHistory]:
         """Return the Elo ratings by config and model generation."""
         return self.session.get("/elo/history", EloHistory, query)
+
+    @filter_operation(ChampionHistoryQuery)
+    def champion_history(self, query: ChampionHistoryQuery = ChampionHistoryQuery()) -> Flow[ChampionHistory]:
+        """Return every period as champion for each config, including rollbacks."""
+        return self.session.get("/elo/champions", ChampionHistory, query)
 
     @filter_operation(MatchFilter)
     def matches(self, query: MatchFilter = MatchFilter()) -> Flow[MatchList]:

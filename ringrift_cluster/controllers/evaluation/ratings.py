@@ -28,6 +28,7 @@ from ringrift_cluster.controllers.work_items import (
     is_artifact_lost,
 )
 from statemachine import queries
+from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.elo import (
@@ -36,8 +37,9 @@ from statemachine.evaluation.elo import (
     collect_promotion_match_results,
     exclude_promotion_match_games,
 )
-from statemachine.feature_levels import RATING_GAMES
+from statemachine.feature_levels import CHAMPION_PERIODS, RATING_GAMES
 from statemachine.models.registry import participant_model_digest
+from statemachine.schema.champions import PeriodCause
 from statemachine.schema.matches import pair_key
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -172,7 +174,11 @@ def _find_uncompared_branch_pair(
 
 
 def _find_champion_at_time(state: State, key: str, at_ms: int) -> str:
-    """Return a config's latest champion that was promoted by `at_ms`, or "" if there is none."""
+    """Return the model that was a config's champion at `at_ms`, or "" if there was none or a branch inherited it."""
+    if state.cluster.supports(CHAMPION_PERIODS):
+        periods = iter_stored_periods_newest_first(state, key)
+        period = next((period for period in periods if period.started_at_ms <= at_ms), None)
+        return period.model if period and period.cause is not PeriodCause.INHERITED else ""
     for digest in queries.champion_history(state, key):
         if state.models[digest].promoted_at_ms <= at_ms:
             return digest

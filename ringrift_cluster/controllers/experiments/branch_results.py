@@ -30,9 +30,11 @@ from ringrift_cluster.controllers.experiments.comparison import (
 )
 from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
+from statemachine.champions.periods import list_champion_periods
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import SCALE, compute_rankings, get_config_match_results
 from statemachine.schema.branches import Branch, BranchStatus
+from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
 from statemachine.schema.peers import PeerStatus
@@ -77,6 +79,8 @@ class ConfigWithBranches(Struct, frozen=True):
     priced: bool
     #: Population-based training runs, by group name.
     populations: Mapping[str, Population]
+    #: The periods as champion of the parent config and of each branch, oldest first.
+    periods: Mapping[str, Sequence[ChampionPeriod]]
     #: For each stalled branch, the reason why it is not training.
     stall_reasons: Mapping[str, str] = {}
 
@@ -140,8 +144,10 @@ def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranche
 
     is_priced = bool(spent[parent].cent_ms) and _are_all_alive_nodes_priced(state)
     results = get_config_match_results(state, parent)
+    periods = list_champion_periods(state, [parent, *branches])
+    runs = tuple(branches.values())
     return ConfigWithBranches(
-        parent, config, tuple(branches.values()), standings, differences, results, is_priced, populations, stall_reasons
+        parent, config, runs, standings, differences, results, is_priced, populations, periods, stall_reasons
     )
 
 
@@ -237,7 +243,7 @@ def _has_branch_trained_its_champion(family: ConfigWithBranches, branch: Branch)
 
 
 class _ChampionTimeline(Struct, frozen=True):
-    """A run's champions, each with the usage at its promotion, and the usage at the run's start and end."""
+    """A run's champions, each with the usage at the start of its period, and the usage at the run's start and end."""
 
     key: str
     champions: Sequence[tuple[float, str]]
@@ -295,15 +301,12 @@ def _build_branch_timeline(family: ConfigWithBranches, branch: Branch, measure: 
     standing = family.standings[branch.branch]
     start = measure(branch.start)
     end = max(measure(standing.spent), start)
-    timeline = _list_promotions(family, branch.branch, measure)
-    if not branch.spec.anew:
-        parent_timeline = _list_promotions(family, family.parent, measure)
+    timeline = _place_periods_by_usage(family.periods[branch.branch], measure)
+    if not branch.spec.anew and get_timeline_value_at(timeline, start) is None:
+        # A history from below feature level 5 can lack the champion that the branch inherited.
+        parent_timeline = _place_periods_by_usage(family.periods[family.parent], measure)
         initial_champion = get_timeline_value_at(parent_timeline, start) or branch.model
         timeline.insert(0, (start, initial_champion))
-    takeover = branch.taken_over
-    if takeover is not None and takeover.model is not None:
-        timeline.append((measure(takeover.model.spent or Spent()), takeover.champion))
-        timeline.sort()
     _append_champion_if_missing(timeline, end, standing.champion)
     return _ChampionTimeline(branch.branch, timeline, start, end)
 
@@ -312,29 +315,33 @@ def _build_parent_timeline(family: ConfigWithBranches, branch: Branch, measure: 
     """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
     standing = family.standings[family.parent]
     start = measure(branch.start)
-    timeline = _list_promotions(family, family.parent, measure)
+    periods = family.periods[family.parent]
     takeover = branch.taken_over
-    if takeover is not None and takeover.model is not None and takeover.champion:
-        end = next(usage for usage, digest in timeline if digest == takeover.champion)
-        timeline = [(usage, digest) for usage, digest in timeline if usage <= end and digest != takeover.champion]
+    if takeover is not None and takeover.model is not None:
+        # The take-over promoted the model in the parent, so the model's row has the parent's spending at that time.
+        end = measure(family.table.models[takeover.champion].spent or Spent())
+        earlier_periods = [
+            period for period in periods if period.started_at_ms <= takeover.at_ms and period.model != takeover.champion
+        ]
+        timeline = _place_periods_by_usage(earlier_periods, measure)
     else:
         end = measure(standing.spent)
+        timeline = _place_periods_by_usage(periods, measure)
         _append_champion_if_missing(timeline, end, standing.champion)
     return _ChampionTimeline(family.parent, timeline, start, max(end, start))
 
 
 def _append_champion_if_missing(timeline: list[tuple[float, str]], usage: float, champion: str) -> None:
-    """Make a timeline end with the current champion, which after a rollback is not the last promoted model."""
+    """Make a timeline end with the current champion, even if the usage at the start of its period is not known."""
     last_champion = timeline[-1][1] if timeline else ""
     if champion and champion != last_champion:
         timeline.append((usage, champion))
 
 
-def _list_promotions(family: ConfigWithBranches, key: str, measure: Measure) -> list[tuple[float, str]]:
-    """Return the champions of a config, each with the machine time or cost at which it was promoted."""
-    models = [model for model in family.table.models.values() if model.config == key and model.promoted_at_ms]
-    models.sort(key=lambda model: (measure(model.spent or Spent()), model.promoted_at_ms))
-    return [(measure(model.spent or Spent()), model.digest) for model in models]
+def _place_periods_by_usage(periods: Iterable[ChampionPeriod], measure: Measure) -> list[tuple[float, str]]:
+    """Return the champion of each period, with the machine time or cost at its start if that is known."""
+    timeline = [(measure(period.spent), period.model) for period in periods if period.spent is not None]
+    return sorted(timeline, key=lambda entry: entry[0])
 
 
 def _compare_single_runs(

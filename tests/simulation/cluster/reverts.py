@@ -13,12 +13,14 @@ from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
 from ringrift_cluster.controllers.manager import POLICIES
+from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
 from statemachine.commands.orphans import Origin
 from statemachine.commands.plans import EndPlan
 from statemachine.models import training_states
 from statemachine.schema.artifacts import Artifact
-from statemachine.state import State
+from statemachine.schema.champions import PeriodCause
+from statemachine.state import State, Txn
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.run import Outcome, simulate
 
@@ -61,6 +63,11 @@ def _advance_plans_of_existing_configs(state: State) -> list[Command]:
         return isinstance(command, EndPlan) and state.config(state.plans[command.plan].spec.config) is None
 
     return [command for command in match_plans.advance_match_plans(state) if not has_no_config(command)]
+
+
+def _record_only_promotions(txn: Txn, config: str, digest: str, cause: PeriodCause, reason: str = "") -> None:
+    if cause is not PeriodCause.ROLLBACK:
+        record_champion(txn, config, digest, cause, reason)
 
 
 REVERTS = {
@@ -146,6 +153,9 @@ REVERTS = {
     "test-follows-selected-code": Revert(
         Rule.CONDITIONS,
         {f"{_CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
+    ),
+    "rollback-leaves-no-period": Revert(
+        Rule.HISTORY, {"statemachine.models.registry.record_champion": _record_only_promotions}
     ),
     "promotion-deletes-games": Revert(
         Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()}

@@ -20,6 +20,7 @@ from tests.simulation.cluster.cloud import OFFERED_GIB, Provider, Scaling
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.findings import Finding, Rule
 from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.oracle.champions import ChampionOracle
 from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
@@ -79,6 +80,7 @@ class Run:
         self._progress = ProgressOracle(world, training, CONFIGS)
         self._spending = SpendingOracle(world, self._provider)
         self._conditions = ConditionsOracle(world)
+        self._champions = ChampionOracle(world)
         self._faults = Faults(world, self._agents)
         self._users = Users(world, storage)
         self._administrator = Administrator(world, storage, programs, training, self._spending)
@@ -89,6 +91,7 @@ class Run:
         self._administrator.restore_observers += [
             training.observe_restore,
             self._files.observe_restore,
+            self._champions.observe_restore,
             self._conditions.observe_restore,
             self._spending.observe_restore,
         ]
@@ -159,6 +162,7 @@ class Run:
         self._files.check_step()
         self._conditions.check_step()
         if world.is_due_every(minutes=5):
+            self._champions.check_periods()
             self._handle_alerts(collect_active_alarms(world.state))
         if world.is_due_at_random(mean_minutes=45):
             world.cluster.restart_follower()

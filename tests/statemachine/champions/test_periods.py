@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.champions.periods import list_champion_periods
+from statemachine.champions.periods import iter_line_of_champions, list_champion_periods
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.errors import Code
+from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import Limits
@@ -150,6 +151,22 @@ def test_a_rollback_records_the_spending_at_its_own_time():
     roll_back(cluster, "a")
     first, _, restored = read_periods(cluster)
     assert first.spent.machine_ms < restored.spent.machine_ms == cluster.state.totals[CONFIG].spent.machine_ms
+
+
+def test_the_line_of_champions_skips_undone_promotions():
+    cluster = start_cluster(5)
+    for name in "abc":
+        promote(cluster, name, "ungated")
+    roll_back(cluster, "b")
+    comparison, _ = check_ungated_champions_for_regression(cluster.state, CONFIG, cluster.state.config(CONFIG))
+    assert (NAMES[comparison.model.digest], NAMES[comparison.reference.digest]) == ("b", "a")
+    promote(cluster, "d")
+    assert [NAMES[digest] for digest in iter_line_of_champions(cluster.state, CONFIG)] == ["d", "b", "a"]
+    roll_back(cluster, "c")
+    assert [NAMES[digest] for digest in iter_line_of_champions(cluster.state, CONFIG)] == ["c", "b", "a"]
+    cluster.apply_steps(StartBranches((spec(),)))
+    promote(cluster, "x", key=SLOW)
+    assert [NAMES[digest] for digest in iter_line_of_champions(cluster.state, SLOW)] == ["x"]
 
 
 def start_branch(level: int) -> StateMachineCluster:

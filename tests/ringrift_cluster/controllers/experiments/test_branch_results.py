@@ -20,6 +20,7 @@ from ringrift_cluster.controllers.experiments.branch_results import (
 )
 from statemachine.commands.branches import BranchSpec
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
+from statemachine.schema.champions import ChampionPeriod, PeriodCause
 from statemachine.schema.figures import Spent
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
@@ -55,11 +56,16 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
     """
     rows = list(branches)
     models, last = {}, {row.branch: row.model for row in rows}
+    periods: dict[str, list[ChampionPeriod]] = {key: [] for key in (GAME, *last)}
     for number, text in enumerate(f":0:first {champions}".split()):
         line, hours, name = text.split(":")
         key, digest = f"{GAME}.{line}".rstrip("."), digest_of(name)
         used = spent(float(hours), 10 * float(hours))
-        models[digest] = Model(digest, key, number, ModelStatus.FORMER, number, 1, promoted_at_ms=1, spent=used)
+        cause = PeriodCause.ROLLBACK if digest in models else PeriodCause.GATING
+        models.setdefault(
+            digest, Model(digest, key, number, ModelStatus.FORMER, number, 1, promoted_at_ms=1, spent=used)
+        )
+        periods[key].append(ChampionPeriod(key, len(periods[key]) + 1, digest, number, 1, cause, spent=used))
         last[key] = digest
     standings = []
     for text in met.split():
@@ -75,7 +81,7 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
         for key, digest in last.items()
     }
     table = ConfigResults(GAME, tuple(standings), models, {})
-    given = {"priced": False, "populations": {}, **more}
+    given = {"priced": False, "populations": {}, "periods": periods, **more}
     return ConfigWithBranches(GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, table, **given)
 
 
@@ -96,6 +102,12 @@ def test_champions_are_compared_at_equal_machine_time() -> None:
     assert (reading.comparison.about, reading.comparison.verdict) == ("champions", "better")
     assert all(name in reading.comparison.sentence for name in ("g1", "slow", "g2", GAME))
     assert "ringrift-node branch promote hex8_2p slow --reason" in after
+
+
+def test_a_model_that_was_rolled_back_is_not_compared_as_the_champion_of_that_time() -> None:
+    champions = "slow:15:ours :12:theirs :14:undone :16:theirs :45:later"
+    (reading,), _ = read(family([branch("slow")], champions, "ours-theirs:80-20 ours-undone:90-10", "slow:30"))
+    assert reading.players == (digest_of("ours"), digest_of("theirs"))
 
 
 def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:
