@@ -305,6 +305,8 @@ class SchedulingExplainer:
         state, spec, name = self._state, item.spec, peer.peer
         needs = state.resource_needs(spec)
         allocator = get_node_cache(state).for_work
+        if reason := allocator.get_barred_nodes(state, item).get(name):
+            return Obstacle("barred", f"{name} does not get the item, because {reason}")
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
         if allocator.compute_offer(state, demand, peer, self._list_active_jobs_on_node(name)) is None:
             return self.explain_lack_of_capacity(peer, spec.work_type, needs, demand.missing_programs)

@@ -24,6 +24,7 @@ from ringrift_cluster.scheduler.node_selection import (
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork
+from statemachine.evaluation.reviews import find_two_player_test, get_review
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -42,8 +43,9 @@ def find_best_gang_allocation(state: State, offers: NodeOfferCache[D], demand: D
     needs = state.resource_needs(item.spec)
     candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)
     avoided = offers.get_avoided_nodes(state, item)
+    excluded = {entry.node for entry in get_review(find_two_player_test(state, item.spec.gauntlet)).excluded}
     for name, peer in offers.peers.items():
-        if name in avoided.suspended:
+        if name in avoided.suspended or name in excluded:
             continue
         for pool, pool_peer in iter_gang_pools_of_node(peer, needs):
             jobs = offers.get_node_jobs(name)

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes
+from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
 from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, infer_board_size_class
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
@@ -147,6 +148,7 @@ class NodeOfferCache(Generic[D]):
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
         self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
+        self._suitable: dict[tuple[str, str, Needs | None], set[str]] = {}
 
     def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
@@ -155,6 +157,7 @@ class NodeOfferCache(Generic[D]):
         self._planned.clear()
         self._local_input_counts.clear()
         self._avoided.clear()
+        self._suitable.clear()
         self.reserved_networks.clear()
         self._evaluations_left = sys.maxsize if evaluate_all_nodes else MAX_NODE_EVALUATIONS
 
@@ -193,6 +196,22 @@ class NodeOfferCache(Generic[D]):
             self._avoided[key] = find_avoided_nodes(state, spec, self.peers)
         return self._avoided[key]
 
+    def get_barred_nodes(self, state: State, item: Work) -> dict[str, str]:
+        """Return the nodes that must not get this evaluation, although they may get others with the same demand."""
+        spec = item.spec
+
+        def get_suitable_nodes() -> set[str]:
+            key = spec.config, spec.template, spec.needs
+            if key not in self._suitable:
+                self._suitable[key] = find_suitable_nodes(state, spec, spec.config)
+            return self._suitable[key]
+
+        return find_barred_nodes(state, item, get_suitable_nodes)
+
+    def has_offer(self, demand: D) -> bool:
+        """Return whether any node had capacity for a demand when it was last evaluated."""
+        return demand in self._rankings and bool(self._rankings[demand].offers)
+
     def find_best_allocation(self, state: State, demand: D, item: Work) -> Allocation | None:
         """Return the best allocation for a work item, or None if there is none.
 
@@ -202,12 +221,14 @@ class NodeOfferCache(Generic[D]):
         ranking = self._refresh_ranking(state, demand)
         failure_counts, suspended = self.get_avoided_nodes(state, item)
 
+        barred = self.get_barred_nodes(state, item) if ranking.offers else {}
+
         def is_preferred(name: str) -> bool:
-            return name not in failure_counts and name not in item.failed_on
+            return name not in failure_counts and name not in item.failed_on and name not in barred
 
         best_rank = next((rank for rank in ranking.order if is_preferred(rank[-1])), None)
         if best_rank is None:
-            allowed_ranks = (rank for rank in ranking.order if rank[-1] not in suspended)
+            allowed_ranks = (rank for rank in ranking.order if rank[-1] not in suspended and rank[-1] not in barred)
             best_rank = min(allowed_ranks, key=lambda rank: failure_counts.get(rank[-1], 0), default=None)
         if best_rank is None:
             return None

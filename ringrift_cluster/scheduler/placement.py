@@ -231,9 +231,13 @@ class SchedulingPass:
             allocation = self._offers.find_best_allocation(self.state, demand, item)
         else:
             allocation = gang_selection.find_best_gang_allocation(self.state, self._offers, demand, item)
-        if allocation is None:
+        if allocation is None and not self._are_only_barred_nodes_free(demand, item):
             unmet.add(demand)
         return allocation
+
+    def _are_only_barred_nodes_free(self, demand: NodeRequirements, item: Work) -> bool:
+        """Return whether a work item was refused free nodes that other items with the same demand may use."""
+        return self._offers.has_offer(demand) and bool(self._offers.get_barred_nodes(self.state, item))
 
     def record_blocked_item(self, item: Work) -> None:
         """Record that a work item did not fit on any node."""

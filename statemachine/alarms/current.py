@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines, training_states
+from statemachine.alarms import (
+    copies,
+    deviations,
+    failing,
+    learning,
+    orphans,
+    rented_machines,
+    training_states,
+    verdicts,
+)
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.queries import champion_digest, champion_history
@@ -49,6 +58,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     alerts += failing.failing_selfplay_alarms(state)
     alerts += learning.poor_training_progress_alarms(state)
     alerts += deviations.anomalous_match_result_alarms(state)
+    alerts += verdicts.doubtful_verdict_alarms(state)
     alerts += rented_machines.rented_machine_alarms(state)
     missing_templates = list(_find_stages_without_template(state))
     if missing_templates:

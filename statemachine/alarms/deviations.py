@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice
+from operator import itemgetter
 
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
@@ -27,6 +28,8 @@ LATEST_AUDITS = 256
 MIN_EXPECTED = 5
 #: Accepted probability of flagging any healthy node as `odd` (only displayed) or `deviating` (raises an alert).
 ODD_P_VALUE, DEVIATING_P_VALUE = 0.05, 0.001
+#: The p-value below which the remaining nodes show which of the two most deviating nodes is wrong.
+IDENTIFYING_P_VALUE = 0.01
 
 #: The key (config, both players, number of bins), and each node's histogram of the first player's points.
 Pair = tuple[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]]
@@ -125,12 +128,30 @@ def rank_nodes_by_score_deviation(
         if min_p_value * test_count >= below:
             continue
         groups = dict(nodes)
+        outliers = _find_most_deviating_nodes(groups, comparisons)
         for node, node_score, others_score, p_value in comparisons:
-            # Flag only the most significant node, because an outlier also makes the other nodes appear to deviate.
-            corrected = p_value * test_count if p_value == min_p_value else math.inf
+            corrected = min_p_value * test_count if node in outliers else math.inf
             verdict = _classify_p_value(corrected)
             rows.append(Deviation(node, config, a, b, sum(groups[node]), node_score, others_score, p_value, verdict))
     return sorted(rows, key=lambda row: (row.verdict == "fits", row.chance, row.node_id))
+
+
+def _find_most_deviating_nodes(
+    histograms: dict[str, tuple[int, ...]], comparisons: Sequence[tuple[str, float, float, float]]
+) -> list[str]:
+    """Return the most significant node, and also the second if the remaining nodes cannot tell the two apart.
+
+    An outlier makes the other nodes appear to deviate too. With only two nodes, both deviate equally.
+    """
+    nodes = [node for node, *_ in sorted(comparisons, key=itemgetter(3))[:2]]
+    if len(nodes) < 2:
+        return nodes
+    remaining_bins = (0,) * len(histograms[nodes[0]])
+    for node, bins in histograms.items():
+        if node not in nodes:
+            remaining_bins = sum_histograms(remaining_bins, bins, 1)
+    p_value = homogeneity_p_value(histograms[nodes[0]], remaining_bins)
+    return nodes if p_value is None or p_value >= IDENTIFYING_P_VALUE else nodes[:1]
 
 
 def _classify_p_value(corrected_p_value: float) -> str:
@@ -173,6 +194,11 @@ def anomalous_match_result_alarms(state: State) -> Iterator[Alarm]:
         advice = (
             f"; to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
         )
+        suspects = [
+            other.node_id for other in outliers if (other.config, other.a, other.b) == (row.config, row.a, row.b)
+        ]
+        if len(set(suspects)) > 1:
+            advice = f"; {suspects[0]} and {suspects[1]} cannot be told apart, so check both, or let a third node play"
         yield Alarm.of("deviating_nodes", len(nodes), text, advice)
     differing = [audit for audit in compare_repeated_evaluations(state) if audit.verdict == "different"]
     if differing:

@@ -18,7 +18,7 @@ from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
-from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING
+from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, NODE_REVIEWS, REPEATABLE_GATING
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
@@ -110,7 +110,9 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
                 f"the verdict does not match the results of gauntlet {cmd.gauntlet!r} "
                 f"(games in the evidence: {cmd.evidence.games}, recorded: {games}); compute the verdict again",
             )
-        if games < gauntlet.spec.floor_games:
+        # A match whose opening book is exhausted cannot reach its minimum.
+        may_end_early = verdict is GauntletStatus.INCONCLUSIVE and txn.cluster.supports(NODE_REVIEWS)
+        if games < gauntlet.spec.floor_games and not may_end_early:
             raise Refused(
                 Code.EVIDENCE,
                 f"too few games for a verdict: {games} played, at least {gauntlet.spec.floor_games} required",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import islice
 
 from msgspec import UNSET, UnsetType
 
@@ -21,6 +22,8 @@ BOOK_SIZE, DETERMINISTIC = "book_size", "deterministic"
 REPEATED_GAMES = "the games are deterministic, and their openings lie beyond the end of the book"
 #: Longer numbers are not positions in a book, and might not fit in a row.
 MAX_POSITION_DIGITS = 15
+#: Number of a test's latest matches that are searched for a description of its book.
+MAX_SEARCHED_MATCHES = 256
 
 
 def read_faults(spec: AddWork, result: MatchResult, counts: Mapping[str, int]) -> Faults | UnsetType:
@@ -48,6 +51,14 @@ def read_openings(spec: AddWork, counts: Mapping[str, int]) -> Openings | UnsetT
     if positions is None:
         return UNSET
     return Openings(positions.start, positions.stop, counts.get(BOOK_SIZE, 0), bool(counts.get(DETERMINISTIC)))
+
+
+def find_book_of_test(state: State, test: str) -> Openings | None:
+    """Return the latest description of a test's book, or None if its evaluation program does not describe the book."""
+    for match in islice(reversed(state.index.test_matches.get(test, {}).values()), MAX_SEARCHED_MATCHES):
+        if match.openings and match.openings.book_size:
+            return match.openings
+    return None
 
 
 def describe_exclusion_as_void_reason(test: str) -> str:

@@ -173,13 +173,19 @@ class NodeComparison:
         if not verdict:
             return None
         if len(self.nodes) == 1 and does_verdict_depend_on(self.nodes[0]):
-            return Doubt(HoldKind.SINGLE_NODE, tuple(self.nodes), f"all games were played on {self.nodes[0]}")
+            return self.find_single_node_doubt()
         suspects = [node for node in self.nodes if suspects_all_nodes or self._is_suspect(node)]
         deciding_nodes = tuple(filter(does_verdict_depend_on, suspects))
         if not deciding_nodes:
             return None
         reason = f"the verdict does not hold without the games of {format_node_names(deciding_nodes)}"
         return Doubt(HoldKind.SUSPECT_NODE, deciding_nodes, reason)
+
+    def find_single_node_doubt(self) -> Doubt | None:
+        """Return a doubt if only one node has played."""
+        if len(self.nodes) != 1:
+            return None
+        return Doubt(HoldKind.SINGLE_NODE, tuple(self.nodes), f"all games were played on {self.nodes[0]}")
 
     def sum_results_without(self, node: str) -> NodeResults:
         return sum_node_results(results for name, results in self._results.items() if name != node)

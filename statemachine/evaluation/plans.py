@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType
 
 from statemachine.commands.plans import (
     MAX_NORMALIZED_ELO,
+    AbandonPlan,
     ConditionOverrides,
     EndPlan,
     ForfeitMatch,
@@ -41,6 +42,7 @@ MEETING = "meeting"
 FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
 #: Maximum number of forfeits stored for one plan.
 MAX_FORFEITS = 512
+MAX_EVENT_REASON_CHARS = 256
 
 
 @handles(StartPlan3)
@@ -195,6 +197,14 @@ def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     txn.plans.change(cmd.plan, forfeits=(*plan.forfeits, ForfeitedMatch(cmd.meeting, cmd.player, cmd.reason)))
     txn.emit("MatchForfeited", cmd.plan, meeting=cmd.meeting, player=cmd.player, reason=cmd.reason)
     return True
+
+
+@handles(AbandonPlan)
+def abandon_plan(txn: Txn, cmd: AbandonPlan) -> None:
+    _require_running_plan(txn, cmd.plan)
+    status = PlanStatus.ABANDONED
+    txn.plans.change(cmd.plan, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
+    txn.emit("PlanEnded", cmd.plan, status=status, reason=cmd.reason[:MAX_EVENT_REASON_CHARS])
 
 
 @handles(EndPlan)

@@ -30,8 +30,9 @@ def mark_test_of_voided_match(txn: Txn, match: Match) -> None:
     if not txn.cluster.supports(VERDICT_WITHDRAWAL):
         return
     test = reviews.find_two_player_test(txn.state, match.counted.plan if match.counted else match.gauntlet)
-    if test is not None and test.status in DECIDED_STATUSES:
-        reviews.store_review(txn, test, replace(reviews.get_review(test), needs_recheck=True))
+    review = reviews.get_review(test)
+    if test is not None and test.status in DECIDED_STATUSES and not review.is_status_withdrawn:
+        reviews.store_review(txn, test, replace(review, needs_recheck=True))
 
 
 @handles(RecheckVerdict)
@@ -52,10 +53,12 @@ def keep_or_withdraw_verdict(txn: Txn, cmd: RecheckVerdict) -> bool:
     if not cmd.withdraw:
         reviews.store_review(txn, test, review)
         return True
-    reviews.store_review(txn, test, replace(review, failing=(), hold=None, withdrawn_at_ms=txn.now_ms))
+    can_continue = isinstance(test, Plan) or _can_gauntlet_continue(txn, test)
+    review = replace(review, failing=(), hold=None, withdrawn_at_ms=txn.now_ms, is_status_withdrawn=not can_continue)
+    reviews.store_review(txn, test, review)
     if isinstance(test, Plan):
         txn.plans.change(cmd.test, status=PlanStatus.RUNNING, finished_at_ms=0, reason="", winner="")
-    elif _can_gauntlet_continue(txn, test):
+    elif can_continue:
         _reopen_gauntlet(txn, test)
     txn.emit("VerdictWithdrawn", cmd.test, config=test.spec.config, verdict=test.status, games=str(games))
     return True

@@ -48,3 +48,5 @@ class Review(Struct, frozen=True, gc=False, omit_defaults=True):
     needs_recheck: bool = False
     #: When a verdict was last withdrawn because its games were voided, or 0 if none was.
     withdrawn_at_ms: int = 0
+    #: Whether the test's status is a withdrawn verdict, which is the case for a gating match that could not continue.
+    is_status_withdrawn: bool = False

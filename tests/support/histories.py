@@ -78,6 +78,7 @@ from statemachine.commands.peers import (
     VouchForPeer,
 )
 from statemachine.commands.plans import (
+    AbandonPlan,
     ConditionOverrides,
     EndPlan,
     ForfeitMatch,
@@ -614,6 +615,8 @@ def _reviews(state: State, rng: random.Random) -> Iterator[Command]:
     yield HoldVerdict(test, rng.choice((None, *HoldKind)), (node,), "in doubt")
     if rng.random() < 0.3:
         yield ExcludeNode(test, node, "its results deviate")
+    if rng.random() < 0.1:
+        yield AbandonPlan(test, "the build failed:\nengine.c:1: error")
     yield RecheckVerdict(test, rng.choice((0, 2)), withdraw=rng.random() < 0.5)
 
 

@@ -1,7 +1,7 @@
 """Queues evaluation jobs for a gating match (gauntlet) until its SPRT reaches a decision.
 
 A failed evaluation job contributes no games, so it can neither pass nor reject a candidate model. The gating match is
-abandoned after too many failures.
+abandoned after too many failures that are not confined to particular nodes. `verdict_checks` can postpone a verdict.
 
 Each running evaluation has a successor: a pending evaluation that depends on it. The successor becomes ready in the
 same log entry that frees the slot, so self-play cannot take the slot before this controller runs again.
@@ -10,13 +10,16 @@ same log entry that frees the slot, so self-play cannot take the slot before thi
 from __future__ import annotations
 
 import math
+from functools import partial
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation import calibration, concurrency
+from ringrift_cluster.controllers.evaluation import calibration, concurrency, openings
+from ringrift_cluster.controllers.evaluation.failed_evaluations import get_full_error, select_failures_of_test
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_next_evaluation_items,
+    games_per_group,
     generate_next_evaluation_names,
     get_rating_game_priority,
     is_on_unreachable_node,
@@ -24,14 +27,17 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     list_evaluations_of_match,
     rated_player_name,
 )
+from ringrift_cluster.controllers.evaluation.verdict_checks import check_nodes_of_test
 from ringrift_cluster.controllers.work_items import is_artifact_lost
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.reviews import RecheckVerdict
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
 from statemachine.evaluation.conditions import apply_conditions_of_test
+from statemachine.evaluation.verdicts import compute_gauntlet_verdict
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -48,7 +54,7 @@ MAX_FAILED_EVALUATIONS = 3
 #: matches on this text.
 GAUNTLET_FINISHED_REASON = "its test is over"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
-MAX_REASON = 500
+MAX_REASON = 1_024
 
 
 def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = True) -> list[Command]:
@@ -58,7 +64,14 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     """
     config = apply_conditions_of_test(state, config, test.spec.gauntlet)
     seat_calibration = calibration.compute_seat_calibration(state, config, test)
-    sprt_result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
+    calibration_sample = seat_calibration.self_play_sample if seat_calibration else None
+    decide = partial(compute_gauntlet_verdict, test, calibration_sample)
+    check = check_nodes_of_test(state, config, test, decide, test.spec.cap_games)
+    if check.failure:
+        return [conclude_without_verdict(test, GauntletStatus.ABANDONED, check.failure)]
+    if check.commands:
+        return [*check.commands]
+    sprt_result = sprt.evaluate_sprt(test, calibration_sample)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
     if is_calibrating or not sprt_result.verdict:
         note = _describe_player_whose_file_is_lost(state, test)
@@ -70,12 +83,34 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
             note = f"the opponent failed to play against itself: {errors[-1][:MAX_REASON]}"
             return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
-    if sprt_result.verdict:
-        name = test.spec.gauntlet
-        return [
-            ConcludeGauntlet(gauntlet=name, verdict=sprt_result.verdict, evidence=sprt_result.to_verdict_evidence(name))
-        ]
-    return _queue_evaluations(state, config, test, urgent=urgent)
+    name = test.spec.gauntlet
+    evidence = sprt_result.to_verdict_evidence(name)
+    if sprt_result.verdict and check.may_conclude:
+        return [ConcludeGauntlet(name, sprt_result.verdict, evidence)]
+    if is_book_of_gauntlet_exhausted(state, config, test):
+        note = openings.describe_exhausted_book(state, name, sprt_result.games)
+        return [ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))]
+    if not check.may_queue:
+        return []
+    cancellations = openings.cancel_items_beyond_end_of_book(state, name)
+    return cancellations or _queue_evaluations(state, config, test, urgent=urgent)
+
+
+def is_book_of_gauntlet_exhausted(state: State, config: GameConfig, test: Gauntlet) -> bool:
+    name = test.spec.gauntlet
+    return openings.is_book_exhausted(state, name, name, config.gate.stage, games_per_group(config))
+
+
+def recheck_gauntlets_with_voided_games(state: State) -> list[Command]:
+    """Withdraw the verdicts that the remaining games of finished gating matches no longer support."""
+    commands: list[Command] = []
+    for name in sorted(state.index.gauntlets_to_recheck):
+        test = state.gauntlets[name]
+        config = state.config(test.spec.config)
+        seat_calibration = calibration.compute_seat_calibration(state, config, test) if config is not None else None
+        result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
+        commands.append(RecheckVerdict(name, result.games, withdraw=result.verdict != test.status))
+    return commands
 
 
 def build_gating_match_command(
@@ -121,10 +156,15 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     if get_failed_gauntlets_of_candidate(state.models[spec.candidate]):
         tolerated_count = 0
     failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_before_match_ended(item)]
+    failed = select_failures_of_test(state, config, test, failed)
     if len(failed) > tolerated_count:
-        note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
+        error = get_full_error(state, failed[-1])
+        note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {error[:MAX_REASON]}"
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - total_games(test.tally)
+    if games <= 0:
+        # The verdict waits for other nodes.
+        games = concurrency.count_games_in_full_size_job(config)
     priority = None if urgent else get_rating_game_priority(config)
     pairing = Pairing(
         spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
@@ -185,4 +225,6 @@ def _was_cancelled_before_match_ended(item: Work) -> bool:
     """
     if item.spec.depends_on and not item.grants:
         return False
-    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(GAUNTLET_FINISHED_REASON)
+    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(
+        (GAUNTLET_FINISHED_REASON, openings.BEYOND_BOOK_REASON)
+    )

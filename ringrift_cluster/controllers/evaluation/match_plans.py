@@ -3,38 +3,54 @@
 Plans are started by users and by the `heuristics` and `populations` controllers. This controller keeps no state of its
 own, so a new leader continues from the cluster state.
 
-If the evaluations of a match fail permanently, the player at fault forfeits the match. That is the player that the
-evaluation program blames or whose model file is lost, or otherwise the only one of the two that has not yet played a
-game in the plan. If the fault cannot be attributed, neither player gets a point.
+If the evaluations of a tournament's match fail on every node, the player at fault forfeits the match. That is the
+player that the evaluation program blames or whose model file is lost, or otherwise the only one of the two that has not
+yet played a game in the plan. If the fault cannot be attributed, neither player gets a point. An A/B test has no
+forfeits: if it cannot be played, it ends without a winner.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
 
 from executors.engines import version_players
 from executors.engines.player_options import encode_options_as_json
-from ringrift_cluster.controllers.evaluation import concurrency
+from ringrift_cluster.controllers.evaluation import concurrency, openings
+from ringrift_cluster.controllers.evaluation.failed_evaluations import (
+    CANNOT_PLAY,
+    find_blamed_side,
+    get_full_error,
+    select_failures_of_match,
+    select_failures_of_test,
+)
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
     Pairing,
     build_next_evaluation_items,
     count_unfinished_game_groups,
+    games_per_group,
     generate_next_evaluation_names,
     iter_leftover_items_of_ended_matches,
     list_active_evaluations,
     list_evaluations_of_match,
 )
+from ringrift_cluster.controllers.evaluation.verdict_checks import check_nodes_of_test
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.plans import EndPlan, ForfeitMatch
+from statemachine.commands.plans import AbandonPlan, EndPlan, ForfeitMatch
+from statemachine.commands.reviews import RecheckVerdict
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.abtests import build_first_player_score_sample, build_sprt_for_plan
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
 from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_results, list_playable_matches
+from statemachine.evaluation.verdicts import compute_ab_test_verdict
+from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -42,6 +58,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
+from statemachine.types import AB_TEST_FORMATS
 from statemachine.work.pinned_templates import find_unlisted_pinned_version
 
 #: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
@@ -53,14 +70,17 @@ MAX_FAILED_EVALUATIONS = 3
 MAX_UNPLAYED = 8
 #: Maximum length, in characters, of the reason for a forfeit.
 MAX_REASON = 200
-#: The prefix with which an evaluation program reports that player `a` or `b` cannot play.
-CANNOT_PLAY = "player {} cannot play: "
+#: The start of the reason for which the evaluations of a finished plan are cancelled.
+PLAN_ENDED_REASON = "the match plan has ended"
+LOST_FILE_REASON = "the player's file is no longer available on any node"
 
 
 def advance_match_plans(state: State) -> list[Command]:
     """Advance each running tournament and A/B test, and cancel the unfinished evaluations of those that have ended."""
     commands: list[Command] = []
     for match_plan in state.plans.values():
+        if match_plan.review and match_plan.review.needs_recheck:
+            commands.append(_recheck_verdict(state, match_plan))
         if match_plan.status is not PlanStatus.RUNNING:
             continue
         reason = _explain_if_plan_settings_are_gone(state, match_plan)
@@ -68,9 +88,10 @@ def advance_match_plans(state: State) -> list[Command]:
             commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
         else:
             config = apply_conditions_of_test(state, state.configs()[match_plan.spec.config], match_plan.spec.plan)
-            commands += _advance_plan(state, config, match_plan)
+            advance = _advance_ab_test if match_plan.spec.format in AB_TEST_FORMATS else _advance_tournament
+            commands += advance(state, config, match_plan)
     for item, ended_plan in iter_leftover_items_of_ended_matches(state, state.plans):
-        commands.append(CancelWork(item.work, f"the match plan has ended: {ended_plan.status}"))
+        commands.append(CancelWork(item.work, f"{PLAN_ENDED_REASON}: {ended_plan.status}"))
     return commands
 
 
@@ -87,10 +108,79 @@ def _explain_if_plan_settings_are_gone(state: State, plan: Plan) -> str:
     # A version can be removed while a test is completed, and voiding games can then make the test run again.
     if plan.conditions and (version := find_unlisted_pinned_version(state, plan.conditions.template)):
         return f"the test's code version {version[:12]} is no longer listed in its project; start a new test"
+    pinned = state.pinned_templates.get(plan.conditions.template) if plan.conditions else None
+    if pinned is not None and pinned.version and not is_available(state, pinned.version):
+        return f"the test's code version {pinned.version[:12]} is no longer available on any node; start a new test"
     return ""
 
 
-def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]:
+def _recheck_verdict(state: State, plan: Plan) -> RecheckVerdict:
+    """Withdraw the verdict of a completed A/B test unless the games that were not voided support it."""
+    summary = compute_plan_state(plan, get_plan_results(state, plan.spec.plan))
+    is_supported = summary.over and summary.winner == plan.winner
+    return RecheckVerdict(plan.spec.plan, summary.meetings[0].games, withdraw=not is_supported)
+
+
+def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Command]:
+    name, stem = plan.spec.plan, f"{plan.spec.plan}/{TEST}"
+    if plan.forfeits:
+        # The leader of an earlier release has recorded a forfeit.
+        return [_abandon_plan(state, name, plan.forfeits[-1].reason)]
+    check = check_nodes_of_test(state, config, plan, partial(compute_ab_test_verdict, plan), plan.spec.games)
+    if check.failure:
+        return [_abandon_plan(state, name, check.failure)]
+    if check.commands:
+        return [*check.commands]
+    results = get_plan_results(state, name)
+    (meeting,) = compute_plan_state(plan, results).meetings
+    if meeting.over and check.may_conclude:
+        return _complete_plan(plan, results)
+    if openings.is_book_exhausted(state, name, stem, config.gate.stage, games_per_group(config)):
+        reason = openings.describe_exhausted_book(state, name, meeting.games)
+        return [EndPlan(name, PlanStatus.COMPLETED, reason, games=meeting.games)]
+    items = list_evaluations_of_match(state, stem)
+    if error := _explain_if_ab_test_cannot_be_played(state, config, plan, meeting, items):
+        return [_abandon_plan(state, name, error)]
+    if not check.may_queue:
+        return []
+    if cancellations := openings.cancel_items_beyond_end_of_book(state, name):
+        return cancellations
+    # A verdict that waits for other nodes gets one more job at a time beyond the game limit.
+    missing_games = plan.spec.games - meeting.games
+    if missing_games <= 0:
+        missing_games = concurrency.count_games_in_full_size_job(config)
+    free_slots, groups = _compute_next_job_count_and_size(state, config, plan, results, 1)
+    return _queue_evaluations(state, config, plan, replace(meeting, missing=missing_games), items, free_slots, groups)
+
+
+def _explain_if_ab_test_cannot_be_played(
+    state: State, config: GameConfig, plan: Plan, meeting: MatchState, items: list[Work]
+) -> str:
+    for side, player in zip("ab", plan.spec.players, strict=True):
+        if _is_file_of_player_lost(state, player):
+            return CANNOT_PLAY.format(side) + LOST_FILE_REASON
+    failed = select_failures_of_test(state, config, plan, _list_failed_items(items))
+    if not failed:
+        return ""
+    last_failure = failed[-1]
+    reason = get_full_error(state, last_failure)
+    blame = find_blamed_side(reason)
+    has_never_played = blame is not None and not meeting.games
+    if not has_never_played and len(failed) <= _count_tolerated_failures(meeting, items):
+        return ""
+    if blame is None:
+        return f"{last_failure.work}: {reason}"
+    side, error = blame
+    return CANNOT_PLAY.format(side) + error
+
+
+def _abandon_plan(state: State, name: str, reason: str) -> Command:
+    if state.cluster.supports(NODE_REVIEWS):
+        return AbandonPlan(name, reason)
+    return EndPlan(name, PlanStatus.ABANDONED, reason[:MAX_REASON])
+
+
+def _advance_tournament(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     name = plan.spec.plan
     results = get_plan_results(state, name)
     unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
@@ -173,21 +263,42 @@ def _advance_match(
     name = plan.spec.plan
     a, b = meeting.a or "", meeting.b or ""
     for player in (a, b):
-        digest = participant_model_digest(player)
-        if digest and not is_available(state, digest):
-            return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
+        if _is_file_of_player_lost(state, player):
+            return [ForfeitMatch(name, meeting.name, LOST_FILE_REASON, player)]
 
-    stem = f"{name}/{meeting.name}"
-    items = list_evaluations_of_match(state, stem)
-    failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
+    items = list_evaluations_of_match(state, f"{name}/{meeting.name}")
+    failed = select_failures_of_match(state, _list_failed_items(items))
     if failed:
-        is_progressing = meeting.games or count_unfinished_game_groups(items)
-        tolerated = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS) if is_progressing else 0
-        forfeit = _find_forfeiting_player(failed, a, b, results, tolerated)
+        forfeit = _find_forfeiting_player(failed, a, b, results, _count_tolerated_failures(meeting, items))
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
+    return _queue_evaluations(state, config, plan, meeting, items, free_slots, groups)
 
+
+def _is_file_of_player_lost(state: State, player: str) -> bool:
+    digest = participant_model_digest(player)
+    return bool(digest) and not is_available(state, digest)
+
+
+def _list_failed_items(items: list[Work]) -> list[Work]:
+    """Return the evaluations that ended without a result, except those that this controller has cancelled."""
+    other_statuses = OPEN_WORK | {WorkStatus.COMPLETED}
+    own_reasons = (PLAN_ENDED_REASON, openings.BEYOND_BOOK_REASON)
+    return [item for item in items if item.status not in other_statuses and not item.reason.startswith(own_reasons)]
+
+
+def _count_tolerated_failures(meeting: MatchState, items: list[Work]) -> int:
+    is_progressing = meeting.games or count_unfinished_game_groups(items)
+    return concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS) if is_progressing else 0
+
+
+def _queue_evaluations(
+    state: State, config: GameConfig, plan: Plan, meeting: MatchState, items: list[Work], free_slots: int, groups: int
+) -> list[Command]:
+    """Queue at most `free_slots` evaluations for the missing games of a match that already has `items`."""
+    name = plan.spec.plan
+    a, b = meeting.a or "", meeting.b or ""
     priority = plan.spec.priority
     if priority is None:
         priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
@@ -196,12 +307,12 @@ def _advance_match(
         if plan.options and player in plan.options:
             params[f"options_{side}"] = encode_options_as_json(plan.options[player])
     pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
-    names = generate_next_evaluation_names(state, stem, free_slots)
+    names = generate_next_evaluation_names(state, f"{name}/{meeting.name}", free_slots)
     new_items = build_next_evaluation_items(state, pairing, names, items)
     compares_versions = bool(version_players.extract_version_digest_prefix(a))
     if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
         return [_build_command_to_add_match_template(), *new_items]
-    return new_items
+    return [*new_items]
 
 
 def _build_command_to_add_match_template() -> ChangeSetting:
@@ -217,11 +328,10 @@ def _find_forfeiting_player(
     Return None if other evaluations may still complete the match.
     """
     last_failure = failed[-1]
-    for side, player in (("a", a), ("b", b)):
-        _, _, player_error = last_failure.reason.partition(CANNOT_PLAY.format(side))
-        if player_error:
-            first_line, _, _ = player_error.partition("\n")
-            return player, first_line
+    if (blame := find_blamed_side(last_failure.reason)) is not None:
+        side, error = blame
+        first_line, _, _ = error.partition("\n")
+        return a if side == "a" else b, first_line
     if len(failed) <= tolerated:
         return None
     players_with_games: set[str] = set()

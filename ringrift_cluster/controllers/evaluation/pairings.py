@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.engines import version_players
 from executors.engines.player_options import strip_player_options
-from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id, used_parameter_names
+from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation import openings, time_limits
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
@@ -70,16 +70,25 @@ def build_next_evaluation_items(
     if remaining_groups <= 0 or not names:
         return []
     groups_per_item = _choose_groups_per_item(state, config, pairing)
+    stem, _, _ = names[0].rpartition("-")
+    free_ranges = openings.iter_free_opening_ranges(state, pairing.gauntlet, stem, group_games)
+    # A stage that fixes the number of games cannot play fewer openings.
+    min_length = max(openings.count_openings_of_job(config.gate.stage.params, group_games), 1)
+    free_positions = range(0)
     items = []
-    for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False):
-        groups = min(groups_per_item, remaining_groups - offset)
-        items.append(_build_evaluation_item(state, config, pairing, name, groups))
-    template = state.template(items[0].template)
-    if template is not None and FIRST_OPENING in used_parameter_names(template):
-        opening = openings.choose_start_of_opening_range(state, pairing.gauntlet, items[0].work, group_games)
-        for index, item in enumerate(items):
-            items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
-            opening += openings.count_openings_of_job(item.params["groups"], item.params["games"], group_games)
+    for name in names:
+        if len(free_positions) < min_length:
+            free_positions = next((positions for positions in free_ranges if len(positions) >= min_length), range(0))
+        groups = min(groups_per_item, remaining_groups, len(free_positions))
+        if groups <= 0:
+            break
+        item = _build_evaluation_item(state, config, pairing, name, groups)
+        positions = free_positions[: openings.count_openings_of_job(item.params, group_games)]
+        if openings.uses_opening_ranges(state, item.template):
+            item = replace(item, params=item.params | openings.build_opening_params(state, item, names[0], positions))
+        items.append(item)
+        free_positions = free_positions[len(positions) :]
+        remaining_groups -= groups
     return items
 
 

@@ -16,6 +16,8 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
     advance_gauntlet,
     build_gating_match_command,
     conclude_without_verdict,
+    is_book_of_gauntlet_exhausted,
+    recheck_gauntlets_with_voided_games,
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     get_evaluation_settings_change_time_ms,
@@ -58,6 +60,7 @@ def run_gauntlets(state: State) -> list[Command]:
         if not tests and config.enabled:
             commands += _promote_first_model_or_start_gating(state, key, config)
     commands += _end_gating_matches_of_ended_branches(state)
+    commands += recheck_gauntlets_with_voided_games(state)
     for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
@@ -162,7 +165,8 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
             has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
             if has_champion_changed or _describe_changed_conditions(state, config, test):
                 return [_build_gating_match(state, key, config, digest, champion)]
-            return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
+            if not is_book_of_gauntlet_exhausted(state, config, test):
+                return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
 
     for digest in _list_candidates_to_retest(state, key, config):
         if digest in validated:

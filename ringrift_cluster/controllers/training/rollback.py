@@ -25,6 +25,7 @@ from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
+from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.models.regressions import check_ungated_champions_for_regression
@@ -67,6 +68,9 @@ def _check_champion_for_regression(state: State, key: str, config: GameConfig) -
         return _start_regression_check(state, config, champion, name, predecessor)
     if test.status is GauntletStatus.RUNNING:
         return _advance_regression_check(state, config, test, predecessor)
+    review = get_review(test)
+    if review.needs_recheck or review.is_status_withdrawn:
+        return []
     if test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
         return _roll_back_champion(state, champion, test, predecessor_digest)
     return []

@@ -10,6 +10,8 @@ A failed match may be caused by the model or by the evaluation program, so the c
 - If the champion's match also fails, the candidate proceeds to its gating match, which is retried while it fails.
 
 - If there is no champion, the candidate is retried after a delay, or immediately if the settings have changed.
+
+One node's games do not reject a candidate if another node can repeat them.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_available
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine import queries
 from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
@@ -34,10 +37,13 @@ from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.validations import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.feature_levels import BASELINE_CHECKS
+from statemachine.jobs.results import match_id_of_job
 from statemachine.schema.jobs import Actual
+from statemachine.schema.matches import Faults, Match
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import swap_fault_sides, total_games, wins_draws_losses
 
 #: Number of games in a baseline check, rounded up to whole groups.
 BASELINE_CHECK_GAMES = 40
@@ -47,6 +53,10 @@ MAX_ATTEMPTS = 2
 #: retries the candidate elsewhere.
 MODEL_ERROR_CLASSES = frozenset({"user", "no_output"})
 MAX_REASON = 500
+#: How long a match that repeats the games of one node waits for another node.
+REPEAT_TTL_MS = 900_000
+#: Maximum number of nodes that a work item can list in `needs.peers`.
+MAX_REPEAT_NODES = 64
 REQUEUED_REASON = "the node became unreachable, so the match was queued again for another node"
 
 
@@ -57,6 +67,8 @@ class BaselineCheckResult(NamedTuple):
     problem: str | None
     #: The model that must play the baseline next to determine the outcome.
     player: str = ""
+    #: The nodes on which that match may run, if it repeats the games of another node.
+    nodes: tuple[str, ...] = ()
 
 
 def advance_candidate_baseline_checks(state: State) -> list[Command]:
@@ -73,10 +85,10 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
     if not candidates:
         return []
     commands: list[Command] = []
-    next_players = set()
+    next_matches = {}
     for digest in candidates:
         result = _determine_baseline_check_result(state, key, config, digest)
-        next_players.add(result.player)
+        next_matches[result.player] = result.nodes
         if result.problem:
             commands.append(RefuseModel(key, digest, result.problem))
 
@@ -88,7 +100,7 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
         items, next_name = list_validation_items_and_next_name(state, key, digest)
         commands += [CancelWork(item.work, LOST_INPUT_REASON) for item in items if has_lost_input(state, item)]
         commands += [CancelWork(item.work, REQUEUED_REASON) for item in items[:-1] if item.status in OPEN_WORK]
-        if digest in next_players and is_available(state, digest):
+        if digest in next_matches and is_available(state, digest):
             pairing = Pairing(
                 key,
                 rated_player_name(digest, config),
@@ -98,7 +110,11 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
                 is_single_job=True,
             )
             new_items = build_next_evaluation_items(state, pairing, [next_name])
-            commands += [replace(item, max_attempts=MAX_ATTEMPTS) for item in new_items]
+            for item in new_items:
+                item = replace(item, max_attempts=MAX_ATTEMPTS)
+                if nodes := next_matches[digest]:
+                    item = replace(item, needs=replace(state.resource_needs(item), peers=nodes), ttl_ms=REPEAT_TTL_MS)
+                commands.append(item)
     return commands
 
 
@@ -127,10 +143,11 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
         return BaselineCheckResult("")
     half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
     items, _ = list_validation_items_and_next_name(state, key, digest)
-    if 0 < games < BASELINE_CHECK_GAMES and any(_has_ended_early(state, item) for item in items):
+    is_incomplete = 0 < games < BASELINE_CHECK_GAMES and any(_has_ended_early(state, item) for item in items)
+    if is_incomplete and not _describe_crashes(_list_valid_matches(state, items), rated_player_name(digest, config)):
         return BaselineCheckResult("")  # The model can play, and so few games do not show that it is weak.
     if games:
-        return _pass_or_reject_by_baseline_score(state, key, config, half_points, games)
+        return _judge_baseline_games(state, key, config, digest, half_points, games)
 
     if not items:
         return BaselineCheckResult(None, digest)
@@ -165,23 +182,76 @@ def _has_ended_early(state: State, item: Work) -> bool:
     return job.actual is Actual.STOPPED or bool(item.failed_on)
 
 
-def _pass_or_reject_by_baseline_score(
-    state: State, key: str, config: GameConfig, half_points: int, games: int
+def _judge_baseline_games(
+    state: State, key: str, config: GameConfig, digest: str, half_points: int, games: int
 ) -> BaselineCheckResult:
-    """Reject a candidate that lost to the baseline, but only if the champion scored at least 75 % against it.
+    """Reject a candidate that loses to the baseline or crashes, after a second node has had the chance to differ."""
+    items, _ = list_validation_items_and_next_name(state, key, digest)
+    matches = _list_valid_matches(state, items)
+    player = rated_player_name(digest, config)
+    is_gated = bool(queries.champion_digest(state, key)) and config.gate.promote == "test"
+    # A gating match tells the crashes of a model from those of its evaluation program, and can be repeated.
+    problem = "" if is_gated else _describe_crashes(matches, player)
+    problem = problem or _describe_loss_to_baseline(state, key, config, half_points, games)
+    if not problem:
+        return BaselineCheckResult("")
+    nodes_with_games = {match.peer for match in matches}
+    other_nodes = find_suitable_nodes(state, config.gate.stage, key) - nodes_with_games
+    if len(nodes_with_games) > 1 and is_gated and any(_has_scored_half(match, player) for match in matches):
+        return BaselineCheckResult("")
+    if len(nodes_with_games) != 1 or not other_nodes:
+        return BaselineCheckResult(problem)
+    if items[-1].status is WorkStatus.COMPLETED and not items[-1].spec.ttl_ms:
+        return BaselineCheckResult(None, digest, tuple(sorted(other_nodes)[:MAX_REPEAT_NODES]))
+    if items[-1].status in OPEN_WORK and not is_on_unreachable_node(state, items[-1]):
+        return BaselineCheckResult(None)
+    # No other node has repeated the games. A gating match is then the better judge.
+    return BaselineCheckResult("" if is_gated else problem)
+
+
+def _list_valid_matches(state: State, items: list[Work]) -> list[Match]:
+    jobs = [state.jobs[item.job] for item in items if item.status is WorkStatus.COMPLETED]
+    matches = (state.matches.get(match_id_of_job(job)) for job in jobs)
+    return [match for match in matches if match is not None and not match.voided]
+
+
+def _has_scored_half(match: Match, player: str) -> bool:
+    won, _, lost = wins_draws_losses(match.result.tally)
+    return won >= lost if match.result.a == player else lost >= won
+
+
+def _describe_crashes(matches: list[Match], player: str) -> str:
+    """Describe a model's crashes and time losses if they ended at least half of the games of every match."""
+    total_faults = total_game_count = 0
+    for match in matches:
+        faults = match.faults or Faults()
+        if match.result.a != player:
+            faults = swap_fault_sides(faults)
+        fault_count, games = faults.crashes_a + faults.time_losses_a, total_games(match.result.tally)
+        if 2 * fault_count < games:
+            return ""
+        total_faults += fault_count
+        total_game_count += games
+    if not matches:
+        return ""
+    return f"the model cannot play: it crashed or lost on time in {total_faults} of {total_game_count} games"
+
+
+def _describe_loss_to_baseline(state: State, key: str, config: GameConfig, half_points: int, games: int) -> str:
+    """Describe a candidate's loss to the baseline, but only if the champion scored at least 75 % against it.
 
     Early models are no better than random play, so a loss alone proves nothing.
     """
     champion = queries.champion_digest(state, key)
     if not champion or config.gate.promote == "always" or half_points >= games:
-        return BaselineCheckResult("")
+        return ""
     baseline = config.gate.baselines[0]
     champion_half_points, champion_games = get_head_to_head_score(
         state, key, rated_player_name(champion, config), baseline
     )
     if not champion_games or 2 * champion_half_points < 3 * champion_games:
-        return BaselineCheckResult("")
-    return BaselineCheckResult(
+        return ""
+    return (
         f"the model scored {half_points / 2:g}/{games} against {baseline}; "
         f"the champion scored {champion_half_points / 2:g}/{champion_games}"
     )

@@ -20,7 +20,7 @@ from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer

@@ -21,7 +21,7 @@ from executors.agent.version_match import (
     play_game_to_end,
 )
 from executors.engines.protocol import Turn
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from statemachine.settings.templates import Template
 from tests.executors import sticks
 

@@ -10,7 +10,7 @@ from executors.engines import heuristic_weights
 from executors.workloads import evaluation, games, init, players
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.evaluation import Openings, score, seatings
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from tests.executors.workloads import programs
 
 

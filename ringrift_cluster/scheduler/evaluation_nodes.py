@@ -1,0 +1,79 @@
+"""Decides which nodes an evaluation must not run on, so that one node cannot decide a test.
+
+A node on which games fail at once is always idle, so ranking it last is not enough in a busy cluster. The item waits
+for another node instead. Only an exclusion is absolute: every other rule gives way if no other node could run the item.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+
+from statemachine.commands.work import AddWork
+from statemachine.evaluation import reviews
+from statemachine.schema.reviews import Review
+from statemachine.schema.work import Work
+from statemachine.settings.game_configs import Stage
+from statemachine.state import State
+from statemachine.types import HoldKind
+from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.project_versions import programs_missing_on_nodes
+
+EVALUATION = "evaluation"
+#: After this many consecutive failures on a node, a test avoids that node for `FAILURE_BACKOFF_MS`.
+MAX_CONSECUTIVE_FAILURES, FAILURE_BACKOFF_MS = 3, 600_000
+#: If a verdict depends on more nodes than this, avoiding them all would slow the test for no gain.
+MAX_AVOIDED_SUSPECTS = 2
+
+
+def find_suitable_nodes(state: State, spec: AddWork | Stage, config: str) -> set[str]:
+    """Return the nodes that could run an evaluation now if they were idle."""
+    needs = state.resource_needs(spec)
+    missing_programs = programs_missing_on_nodes(state, spec.template, config)
+    return {
+        name
+        for name, peer in state.peers.items()
+        if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None
+    }
+
+
+def find_barred_nodes(state: State, item: Work, get_suitable_nodes: Callable[[], Collection[str]]) -> dict[str, str]:
+    """Return the nodes that must not get a work item now, each with the reason."""
+    if item.spec.work_type != EVALUATION:
+        return {}
+    test = reviews.find_two_player_test(state, item.spec.gauntlet)
+    review = reviews.get_review(test)
+    barred = {entry.node: f"it is excluded from the test: {entry.reason}" for entry in review.excluded}
+    for avoided, has_failed in _iter_avoided_nodes(state, item, review):
+        if any(node not in barred and node not in avoided for node in get_suitable_nodes()):
+            barred = avoided | barred
+        elif has_failed and test is not None:
+            barred = _bar_nodes_while_working_node_is_away(state, test, avoided) | barred
+    return barred
+
+
+def _iter_avoided_nodes(state: State, item: Work, review: Review) -> Iterator[tuple[dict[str, str], bool]]:
+    """Yield the groups of nodes to avoid, most important first, and whether failed jobs are the reason."""
+    if item.failed_on:
+        yield dict.fromkeys(item.failed_on, "the item has failed there, so it is retried on another node"), True
+    failing = {
+        entry.node: f"the test's last {entry.count} jobs there have failed: {entry.error}"
+        for entry in review.failing
+        if entry.count >= MAX_CONSECUTIVE_FAILURES and state.now_ms < entry.at_ms + FAILURE_BACKOFF_MS
+    }
+    if failing:
+        yield failing, True
+    hold = review.hold
+    if hold is not None and (hold.kind is not HoldKind.SUSPECT_NODE or len(hold.nodes) <= MAX_AVOIDED_SUSPECTS):
+        yield dict.fromkeys(hold.nodes, f"the test needs games from other nodes, because {hold.reason}"), False
+
+
+def _bar_nodes_while_working_node_is_away(
+    state: State, test: reviews.TwoPlayerTest, avoided: dict[str, str]
+) -> dict[str, str]:
+    """Return the avoided nodes that have never played for a test, if a node that has played may still come back."""
+    played = {node for node, results in reviews.get_results_by_node(state, test).items() if results.tally}
+    for node in played.difference(avoided):
+        peer = state.peers.get(node)
+        if peer is not None and not peer.left and not peer.draining:
+            return {name: reason for name, reason in avoided.items() if name not in played}
+    return {}

@@ -1,0 +1,191 @@
+"""Alerts about gating matches and A/B tests whose nodes, games or verdicts need an operator's attention."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from statemachine.evaluation import reviews
+from statemachine.evaluation.node_comparison import count_faults
+from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names, get_review, get_test_name, is_test_running
+from statemachine.models.registry import find_gauntlet_that_promoted_model
+from statemachine.query_results import Alarm
+from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.schema.models import ModelStatus
+from statemachine.state import State
+from statemachine.tallies import sum_node_results, total_games
+from statemachine.types import AB_TEST_FORMATS, HoldKind
+
+#: How long an alert outlasts its test. A gating match can end before anyone has seen the alert.
+RECENT_MS = 86_400_000
+#: Crashes are usually the fault of the patch that was tested, so their alert ends sooner.
+RECENT_FAULTS_MS = 3_600_000
+#: Number of the newest gating matches that are examined.
+MAX_GAUNTLETS = 200
+#: A verdict that has waited this long for other nodes raises an alert.
+LONG_HOLD_MS = 1_200_000
+#: Crashes and time losses raise an alert if there are this many, and they occur in at least one game in a hundred.
+MIN_FAULTS, GAMES_PER_FAULT = 3, 100
+#: Number of consecutive failed jobs of a test after which a node raises an alert.
+MIN_FAILURES = 2
+
+
+def doubtful_verdict_alarms(state: State) -> Iterator[Alarm]:
+    tests = _list_running_and_recent_tests(state)
+    yield from _excluded_node_alarms(state, tests)
+    yield from _failing_node_alarms(state, tests)
+    yield from _postponed_verdict_alarms(state, tests)
+    yield from _crashing_player_alarms(state, tests)
+    yield from _exhausted_book_alarms(tests)
+    yield from _withdrawn_verdict_alarms(state)
+
+
+def _list_running_and_recent_tests(state: State) -> list[TwoPlayerTest]:
+    """Return the tests that are running or ended recently, newest first."""
+    tests: list[TwoPlayerTest] = [plan for plan in state.plans.values() if plan.spec.format in AB_TEST_FORMATS]
+    tests += islice(reversed(state.gauntlets.values()), MAX_GAUNTLETS)
+    recent = [test for test in tests if is_test_running(test) or test.finished_at_ms > state.now_ms - RECENT_MS]
+    return sorted(recent, key=lambda test: -test.seq)
+
+
+def _format_show_command(test: TwoPlayerTest) -> str:
+    command = "gauntlet" if isinstance(test, Gauntlet) else "abtest"
+    return f"`ringrift-node {command} show {get_test_name(test)}`"
+
+
+def _is_node_in_service(state: State, node: str) -> bool:
+    peer = state.peers.get(node)
+    return peer is not None and not peer.left and not peer.draining
+
+
+def _excluded_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+    exclusions = []
+    for test in tests:
+        for entry in get_review(test).excluded:
+            is_external_worker = entry.node not in state.peers and is_test_running(test)
+            if is_external_worker or _is_node_in_service(state, entry.node):
+                exclusions.append((test, entry))
+    if exclusions:
+        test, latest = exclusions[0]
+        nodes = list(dict.fromkeys(entry.node for _, entry in exclusions))
+        text = (
+            f"results on {format_node_names(nodes)} deviate; {latest.node} is excluded from test "
+            f"{get_test_name(test)}, and its games there are void: {latest.reason}"
+        )
+        advice = (
+            f"; check the node, or run `ringrift-node drain {latest.node}`; to discard its other games too, run "
+            f"`ringrift-node matches void --node {latest.node} --reason TEXT`"
+        )
+        yield Alarm.of("excluded_nodes", len(nodes), text, advice)
+
+
+def _failing_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+    """Report the nodes on which a test's jobs keep failing, although another node has played for that test."""
+    failures = []
+    for test in tests:
+        failing = {entry.node: entry for entry in get_review(test).failing}
+        if not failing or reviews.get_results_by_node(state, test).keys() <= {"", *failing}:
+            continue
+        repeated = [entry for entry in failing.values() if entry.count >= MIN_FAILURES]
+        failures += [(test, entry) for entry in repeated if _is_node_in_service(state, entry.node)]
+    if failures:
+        test, latest = failures[0]
+        nodes = list(dict.fromkeys(entry.node for _, entry in failures))
+        text = f"test jobs fail on {format_node_names(nodes)} but succeed on other nodes"
+        details = (
+            f"; the last {latest.count} jobs of test {get_test_name(test)} on {latest.node} failed: {latest.error}; "
+            f"check the node, or run `ringrift-node drain {latest.node}`"
+        )
+        yield Alarm.of("nodes_failing_tests", len(nodes), text, details)
+
+
+def _postponed_verdict_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+    holds = []
+    for test in filter(is_test_running, tests):
+        hold = get_review(test).hold
+        if hold is None:
+            continue
+        has_long_waited = state.now_ms >= hold.since_ms + LONG_HOLD_MS and not _has_recent_match(state, test)
+        if hold.kind is HoldKind.CONFLICTING_NODES or has_long_waited:
+            holds.append((test, hold))
+    if not holds:
+        return
+    test, hold = holds[0]
+    text = f"test {get_test_name(test)} waits for games from another node: {hold.reason}"
+    advice = "; free or add a node that can run its jobs"
+    if hold.kind is HoldKind.CONFLICTING_NODES:
+        text = f"{' and '.join(hold.nodes)} cannot be told apart, so {text}"
+        advice = "; add a third node, or find the faulty node, drain it and void its matches"
+    yield Alarm.of("postponed_verdicts", len(holds), text, advice)
+
+
+def _has_recent_match(state: State, test: TwoPlayerTest) -> bool:
+    latest = next(reversed(state.index.test_matches.get(get_test_name(test), {}).values()), None)
+    return latest is not None and latest.at_ms > state.now_ms - LONG_HOLD_MS
+
+
+def _crashing_player_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+    affected = []
+    for test in tests:
+        if not is_test_running(test) and test.finished_at_ms <= state.now_ms - RECENT_FAULTS_MS:
+            continue
+        node_results = reviews.get_results_by_node(state, test).values()
+        fault_count = sum(count_faults(results.faults) for results in node_results)
+        if fault_count < MIN_FAULTS:
+            continue
+        games = total_games(sum_node_results(node_results).tally)
+        if fault_count * GAMES_PER_FAULT >= games:
+            affected.append((test, fault_count, games))
+    if affected:
+        test, fault_count, games = affected[0]
+        text = f"test {get_test_name(test)} has {fault_count} crashes and time losses in {games} games"
+        yield Alarm.of("crashing_players", len(affected), text, f"; see {_format_show_command(test)}")
+
+
+def _exhausted_book_alarms(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+    """Report configs whose latest gating match ran out of openings, which the next match will probably do too."""
+    latest_by_config: dict[str, Gauntlet] = {}
+    for test in tests:
+        if isinstance(test, Gauntlet) and not is_test_running(test):
+            latest_by_config.setdefault(test.spec.config, test)
+    notes = []
+    for config, test in latest_by_config.items():
+        if test.status is GauntletStatus.INCONCLUSIVE and test.evidence is not None and test.evidence.note:
+            notes.append(f"gating match {test.spec.gauntlet} of {config} is {test.evidence.note}")
+    if notes:
+        yield Alarm.of("exhausted_books", len(notes), notes[0])
+
+
+def _withdrawn_verdict_alarms(state: State) -> Iterator[Alarm]:
+    """Report withdrawn verdicts that promoted a model or rolled it back. For a champion, the alert does not expire."""
+    gauntlets = {}
+    for digest in state.index.champions.values():
+        gauntlet = find_gauntlet_that_promoted_model(state, state.models[digest])
+        if gauntlet is not None and _has_changed_champion(state, gauntlet):
+            gauntlets[gauntlet.spec.gauntlet] = gauntlet
+    for gauntlet in islice(reversed(state.gauntlets.values()), MAX_GAUNTLETS):
+        withdrawn_at_ms = get_review(gauntlet).withdrawn_at_ms
+        if withdrawn_at_ms > max(state.now_ms - RECENT_MS, 0) and _has_changed_champion(state, gauntlet):
+            gauntlets[gauntlet.spec.gauntlet] = gauntlet
+    if not gauntlets:
+        return
+    gauntlet = next(iter(gauntlets.values()))
+    spec, model = gauntlet.spec, state.models[gauntlet.spec.candidate]
+    action = "promoted" if gauntlet.status is GauntletStatus.ACCEPTED else "rolled back"
+    text = f"the verdict of {spec.gauntlet}, which {action} g{model.generation} of {spec.config}, is withdrawn"
+    advice = (
+        f", because its games were voided; the champion was not changed; test the model again with `ringrift-node "
+        f"abtest start {spec.config} {model.digest[:12]} {spec.opponent.partition('@')[0][:12]}`, and use "
+        "`ringrift-node models rollback` if needed"
+    )
+    yield Alarm.of("withdrawn_verdicts", len(gauntlets), text, advice)
+
+
+def _has_changed_champion(state: State, gauntlet: Gauntlet) -> bool:
+    """Return whether a gating match has a withdrawn verdict on which a promotion or a rollback was based."""
+    if not get_review(gauntlet).is_status_withdrawn:
+        return False
+    model = state.models[gauntlet.spec.candidate]
+    if gauntlet.status is GauntletStatus.ACCEPTED:
+        return find_gauntlet_that_promoted_model(state, model) is gauntlet
+    return model.status is ModelStatus.FORMER and model.promoted_at_ms <= gauntlet.started_at_ms
