@@ -219,6 +219,8 @@ NODE_REVIEWS = 5
 VERDICT_WITHDRAWAL = 5
 #: A match plan or gauntlet keeps the template, code version and parameters with which it started.
 TEST_CONDITIONS = 5
+#: A search can tune the options of a player against a fixed base.
+OPTION_SEARCHES = 5
 #: Every period in which a model is champion is stored. Raising the level stores the periods that are still known.
 CHAMPION_PERIODS = 5
 #: A player can be a model together with a code version, whose directory the evaluation command receives.

@@ -35,7 +35,7 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
-from statemachine.schema.searches import Search
+from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import branches as branch_settings
@@ -132,6 +132,7 @@ class State:
         self.paces = cast(dict[str, ProgressGapHistory], self.tables["paces"])
         self.plans = cast(dict[str, Plan], self.tables["plans"])
         self.searches = cast(dict[str, Search], self.tables["searches"])
+        self.option_searches = cast(dict[str, OptionSearch], self.tables["option_searches"])
         self.speeds = cast(dict[str, Speed], self.tables["speeds"])
         self.usage = cast(dict[str, Usage], self.tables["usage"])
         self.derivations = cast(dict[str, Derivation], self.tables["derivations"])
@@ -426,6 +427,7 @@ class Txn:
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")
         self.tokens: TransactionTable[Token] = TransactionTable(self, "tokens", "token")
         self.searches: TransactionTable[Search] = TransactionTable(self, "searches", "search")
+        self.option_searches: TransactionTable[OptionSearch] = TransactionTable(self, "option_searches", "search")
         self.voters: TransactionTable[Voters] = TransactionTable(self, "voters", "list of voters")
 
     def begin(self, index: int, cluster: Cluster) -> None:

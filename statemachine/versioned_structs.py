@@ -17,7 +17,7 @@ S = TypeVar("S", bound=Struct)
 
 
 class SinceLevel(NamedTuple):
-    """Annotates a field with the rule of `feature_levels` that added it. Fields without it belong to level 1."""
+    """Annotates a field, or a member of a union, with the rule of `feature_levels` that added it. Default: level 1."""
 
     level: int
 
@@ -102,7 +102,9 @@ def _convert_type_hint_to_level(hint: Any, level: int) -> Any:
     if isinstance(hint, type) and issubclass(hint, Struct):
         return struct_type_at_level(hint, level)
     current_args = get_args(hint)
-    args_at_level = tuple(_convert_type_hint_to_level(part, level) for part in current_args)
+    args_at_level = tuple(
+        _convert_type_hint_to_level(part, level) for part in current_args if _read_since_level_annotation(part) <= level
+    )
     if args_at_level == current_args:
         return hint
     origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)

@@ -8,7 +8,7 @@ from typing import TypeVar
 import msgspec
 from msgspec import Struct
 
-from statemachine.commands.searches import StartSearch
+from statemachine.commands.searches import StartOptionSearch, StartSearch
 
 T = TypeVar("T", bound=Struct)
 
@@ -19,7 +19,7 @@ CHUNK_CHARS = 4_000
 class CandidatesRequest(Struct, frozen=True):
     """A request for the candidates of a search generation, given the objective values of the previous generation."""
 
-    search: StartSearch
+    search: StartSearch | StartOptionSearch
     generation: int
     #: The serialized optimizer state. Empty for the first generation.
     optimizer: str = ""

@@ -31,7 +31,7 @@ from executors.workloads.contract import (
     read_bounded,
     run,
 )
-from statemachine.commands.searches import StartSearch
+from statemachine.commands.searches import MAX_DIMENSIONS, StartSearch
 from statemachine.experiments.searches import FAILED
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.types import Dimension
@@ -39,6 +39,8 @@ from statemachine.types import Dimension
 #: An integer parameter with more values than this is optimized as a continuous parameter and then rounded.
 MAX_STEPS = 1_000
 MAX_SPEC_BYTES = 4 << 20
+#: The name under which a large search stores the upper triangle of its covariance matrix.
+_COVARIANCE_TRIANGLE = "covariance_triangle"
 
 
 def place(one: Dimension, value: float) -> float:
@@ -165,6 +167,12 @@ def _serialize_optimizer_state(fresh: Any, optimizer: Any, solutions: Sequence[A
         for name, value in vars(optimizer).items()
         if name != "_rng" and not np.array_equal(value, initial_attributes[name])
     }
+    if np.size(getattr(optimizer, "_mean", ())) > MAX_DIMENSIONS:
+        # The full matrix and its eigenvectors would not fit into a command. The matrix is symmetric, and the optimizer
+        # computes its eigenvectors again. Smaller searches keep the form that nodes of earlier releases can read.
+        for name in ("_B", "_C", "_D"):
+            changed.pop(name, None)
+        changed[_COVARIANCE_TRIANGLE] = _encode_json_value(optimizer._C[np.triu_indices_from(optimizer._C)])
     packed_solutions = [
         [None if part is None else _encode_json_value(part) for part in (solution.c, solution._v_raw)]
         for solution in solutions
@@ -175,6 +183,11 @@ def _serialize_optimizer_state(fresh: Any, optimizer: Any, solutions: Sequence[A
 def _restore_optimizer_state(optimizer: Any, text: str) -> list[Any]:
     """Load the saved state into a new optimizer and return the solutions that were sampled before saving."""
     changed, packed_solutions = json.loads(text)
+    if _COVARIANCE_TRIANGLE in changed:
+        triangle = _decode_json_value(changed.pop(_COVARIANCE_TRIANGLE))
+        rows, columns = np.triu_indices_from(optimizer._C)
+        optimizer._C[rows, columns] = triangle
+        optimizer._C[columns, rows] = triangle
     for name, value in changed.items():
         restored = _decode_json_value(value)
         initial_value = getattr(optimizer, name)

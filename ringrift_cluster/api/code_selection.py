@@ -22,7 +22,7 @@ from statemachine.commands import Effect
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.plans import StartPlan, StartPlan2, StartPlan3
-from statemachine.commands.searches import StartSearch, StartSearch2
+from statemachine.commands.searches import StartOptionSearch, StartSearch, StartSearch2
 from statemachine.commands.work import AddWork, AddWork2, RetryWork
 from statemachine.evaluation.conditions import select_stage_for_players
 from statemachine.models.lineage import find_jobs_that_produced_model
@@ -67,6 +67,8 @@ def _find_admin_only_values_in_command(state: State, command: Effect) -> Iterato
     match command:
         case AddWork():
             yield from _find_admin_only_values_in_work_item(state, command)
+        case StartOptionSearch(evaluation=AddWork() as evaluation):
+            yield from _find_admin_only_values_in_option_search(state, command, evaluation)
         case StartSearch(evaluation=AddWork() as evaluation):
             yield from _find_admin_only_values_in_search(state, command, evaluation)
         case StartPlan():
@@ -116,6 +118,22 @@ def _find_admin_only_values_in_search(state: State, search: StartSearch, evaluat
                 # The optimizer chooses the value of a numeric dimension, so no value of the operator's can excuse it.
                 for value in choices or (None,):
                     yield from _find_admin_only_values_in_parameter(state, item, template, parameter, value)
+
+
+def _find_admin_only_values_in_option_search(
+    state: State, search: StartOptionSearch, evaluation: AddWork
+) -> Iterator[str]:
+    """Check the match against the base, and each value that a dimension can add to a candidate's options."""
+    item = replace(evaluation, work=search.search)
+    yield from _find_admin_only_values_in_work_item(state, item)
+    template = state.template(item.template)
+    names = search.names or [dimension.name for dimension in search.space]
+    option_sets = [search.base_options]
+    for name, dimension in zip(names, search.space, strict=False):
+        option_sets += [{name: value} for value in dimension.choices or ("0",)]
+    for options in option_sets:
+        text = player_options.encode_options_as_json(options)
+        yield from _find_admin_only_values_in_parameter(state, item, template, "options_a", text)
 
 
 def _list_templates_search_may_use(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:

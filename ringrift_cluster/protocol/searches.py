@@ -7,9 +7,10 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import Cursor, GameConfigSelector, Scalar
+from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.work import NewWork
-from statemachine.commands.searches import MAX_CONFIRMATIONS, ParameterName
-from statemachine.types import Id, Natural, SearchId, Short
+from statemachine.commands.searches import MAX_CONFIRMATIONS, OptionName
+from statemachine.types import Id, Natural, Priority, SearchId, Short, Text
 
 
 class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -32,13 +33,16 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     `evaluation` is the work item that evaluates one candidate. If it is omitted, external workers evaluate the
     candidates and report the results with `POST /cmaes/report`.
 
-    If a game config is given instead of `evaluation`, the search tunes the weights of the config's heuristic.
+    If an engine's config or a `base` is given instead of `evaluation`, the parameters are options of a player. Each
+    candidate is the base with other options, and plays a match against the base.
+
+    With any other game config, the search tunes the weights of the config's heuristic.
     Candidates play against the current weights, and self-play uses the best weights after they win a test.
     """
 
     #: The range of each parameter, by name. Optional if the weights of the config's heuristic are known. A parameter
     #: name may contain spaces.
-    space: dict[ParameterName, Range] = {}
+    space: dict[OptionName, Range] = {}
     search_id: SearchId | None = None
     evaluation: NewWork | None = None
     #: The count or metric in the evaluation's result that is used as the fitness.
@@ -49,7 +53,7 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     generations: Annotated[int, Meta(ge=1, le=10**6)] = 100
     #: Number of candidates per generation. 0 selects 4 + 3 ln(number of parameters).
     population_size: Annotated[int, Meta(ge=0, le=1000)] = 0
-    #: The `games` parameter of each evaluation. In a heuristic search, the number of games per candidate.
+    #: The `games` parameter of each evaluation. With a game config, the number of games per candidate.
     games_per_eval: Annotated[int, Meta(ge=0, le=10**9)] = 0
     #: Number of extra candidates, so that a generation does not have to wait for its slowest evaluations.
     spare: Annotated[int, Meta(ge=0, le=1000)] = 0
@@ -61,10 +65,17 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     sigma: Annotated[float, Meta(ge=0.001, le=1)] = 0.25
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
     #: Number of new evaluations of the best parameters, from which `estimate` is computed. Default: 8 at feature level
-    #: 4 for a search with an `evaluation`, otherwise 0.
+    #: 4 for a search with an `evaluation` or a base, otherwise 0.
     confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] | UnsetType = UNSET
     #: Accept parameters for which the job template has no placeholder, because the program reads spec.json.
     force: bool | UnsetType = UNSET
+    #: The player whose options are tuned, and which all candidates play against, written as in an A/B test. Default for
+    #: an engine's config: `current`.
+    base: Text | UnsetType = UNSET
+    #: In a search for options, parameters that replace those of the evaluation stage, such as the time control.
+    params: Annotated[dict[Short, Scalar], Meta(max_length=64)] | UnsetType = UNSET
+    #: In a search for options, the priority of the matches. Default: slightly below that of gating matches.
+    priority: Priority | UnsetType = UNSET
 
 
 class SearchFilter(Cursor, frozen=True, kw_only=True):
@@ -84,6 +95,8 @@ class Candidate(Struct, frozen=True):
     status: str
     #: The work item that evaluates the candidate.
     work_id: str
+    #: The nonzero counts of crashes and time losses that the work item has reported.
+    faults: dict[str, int] = {}
 
 
 class Estimate(Struct, frozen=True):
@@ -103,6 +116,23 @@ class Best(Struct, frozen=True):
     generation: int
     #: The work item or external worker that reported the fitness.
     source: str
+
+
+class OptionTuning(Struct, frozen=True):
+    """The base, the conditions and the games of a search for a player's options."""
+
+    config: str
+    #: The base with its options, as it is written in an A/B test.
+    base: str
+    conditions: PlayingConditions | None
+    #: Number of games in the evaluations that have been recorded.
+    games: int
+    #: The totals `crashes_a` and `time_losses_a` of the candidates, and `crashes_b` and `time_losses_b` of the base.
+    faults: dict[str, int]
+    #: Reasons to distrust the result, such as an exhausted opening book.
+    warnings: list[str]
+    #: The shell command that tests the best options against the base. Empty while there is no best candidate.
+    verify_command: str
 
 
 class SearchState(Struct, frozen=True):
@@ -135,6 +165,8 @@ class SearchState(Struct, frozen=True):
     confirmations: int = 0
     #: If a running search depends on external reports or workers, a sentence that says so.
     waits_for: str = ""
+    #: Null unless the search tunes the options of a player.
+    tuning: OptionTuning | None = None
 
 
 class SearchList(Struct, frozen=True):

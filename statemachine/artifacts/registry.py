@@ -19,6 +19,7 @@ from statemachine.commands.artifacts import (
     ReportCorruptCopy,
     RequestSync,
 )
+from statemachine.commands.searches import StartOptionSearch
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CODE_VERSIONS,
@@ -33,6 +34,7 @@ from statemachine.query_results import File, Manifest, Share
 from statemachine.schema.artifacts import HEURISTIC, RECORDS, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.plans import PlanStatus
+from statemachine.schema.searches import SearchStatus
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.transitions import handles
@@ -263,9 +265,16 @@ def refuse_deletion_if_in_use(txn: Txn, row: Artifact, *, readers: int) -> None:
 
 
 def models_in_running_match_plans(state: State) -> frozenset[str]:
-    """Return the models and heuristic weights that play in a running tournament or A/B test."""
-    running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
-    return frozenset(model_registry.participant_model_digest(player) for players in running for player in players)
+    """Return the models and heuristic weights that play in a running tournament, A/B test or option search."""
+    return frozenset(map(model_registry.participant_model_digest, list_players_in_use(state)))
+
+
+def list_players_in_use(state: State) -> list[str]:
+    """Return the players of running tournaments and A/B tests, and the bases of running option searches."""
+    running_plans = (plan for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
+    players = [player for plan in running_plans for player in plan.spec.players]
+    running_searches = (search.spec for search in state.searches.values() if search.status is SearchStatus.RUNNING)
+    return players + [search.base for search in running_searches if isinstance(search, StartOptionSearch)]
 
 
 def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:

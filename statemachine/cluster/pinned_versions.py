@@ -8,6 +8,7 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import PlanStatus
+from statemachine.schema.searches import SearchStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
@@ -22,6 +23,9 @@ def _iterate_names_of_templates_in_use(state: State) -> Iterator[str]:
             gauntlet = state.gauntlets[name]
             if gauntlet.conditions and gauntlet.status is GauntletStatus.RUNNING:
                 yield gauntlet.conditions.template
+    for name, option_search in state.option_searches.items():
+        if state.searches[name].status is SearchStatus.RUNNING:
+            yield option_search.template
     # An audit can outlast the test whose job it repeats.
     for _, _, group in state.index.groups():
         for template, _ in group.pending_by_requirements:

@@ -8,12 +8,16 @@ from msgspec import Meta
 
 from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import PARAMETER_SEARCHES, SEARCH_CONFIRMATIONS
-from statemachine.types import Dimension, Natural, Number, Ref, Scope, SearchId, Short
+from statemachine.feature_levels import OPTION_SEARCHES, PARAMETER_SEARCHES, SEARCH_CONFIRMATIONS
+from statemachine.types import Dimension, Id, Natural, Number, Params, Ref, Scope, SearchId, Short
 
 #: The name of a search parameter. Unlike an ID, it may contain spaces, as the options of UCI engines do.
 ParameterName = Annotated[str, Meta(max_length=64, pattern=r"^[A-Za-z0-9]( ?[A-Za-z0-9._:@/+-])*$(?!\n)")]
 MAX_CONFIRMATIONS = 256
+#: The name of a player's option. A comma or an equals sign would end the name in `PLAYER,NAME=VALUE`.
+OptionName = Annotated[str, Meta(max_length=64, pattern=r"^[!-+\--<>-~]( *[!-+\--<>-~])*$(?!\n)")]
+#: Maximum number of dimensions of a search for a player's options, and of any other search.
+MAX_OPTION_DIMENSIONS, MAX_DIMENSIONS = 128, 64
 
 
 class StartSearch(BaseCommand, frozen=True, tag="search.start"):
@@ -24,7 +28,7 @@ class StartSearch(BaseCommand, frozen=True, tag="search.start"):
     feature = "a parameter search"
 
     search: SearchId
-    space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=64)]
+    space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=MAX_DIMENSIONS)]
     #: The work item that evaluates a candidate, without its parameters. If None, values are reported externally.
     evaluation: AddWork | None = None
     #: The name of the count or metric in the item's result that is the objective value.
@@ -57,9 +61,30 @@ class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
     feature = "a search with confirmations, or with spaces or more than 32 characters in a parameter name"
 
     #: The parameter names, in the order of `space`. If set, they replace the names in `space`.
-    names: Annotated[tuple[ParameterName, ...], Meta(max_length=64)] = ()
+    names: Annotated[tuple[ParameterName, ...], Meta(max_length=MAX_DIMENSIONS)] = ()
     #: Number of new evaluations of the best candidate before the search completes.
     confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] = 0
+
+
+class StartOptionSearch(StartSearch2, frozen=True, tag="search.start.options"):
+    """Start a search whose dimensions are the options of a player, which plays against a fixed base.
+
+    The search keeps the template and the code version that `evaluation` has when the search starts.
+    """
+
+    required_level = OPTION_SEARCHES
+    required_scope = Scope.SUBMIT
+    feature = "tuning the options of a player"
+
+    space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=MAX_OPTION_DIMENSIONS)]
+    #: The names of the options, in the order of `space`.
+    names: Annotated[tuple[OptionName, ...], Meta(max_length=MAX_OPTION_DIMENSIONS)] = ()
+    #: The full name of the base player, without its options. Every candidate is this player with other options.
+    base: Id = "current"
+    #: The options of the base. A candidate has them too, unless a dimension has the same name.
+    base_options: Params = {}
+    #: Number of openings that one evaluation plays.
+    openings_per_match: Annotated[int, Meta(ge=1, le=10**9)] = 1
 
 
 class ConfirmSearch(BaseCommand, frozen=True, tag="search.confirm"):

@@ -25,17 +25,26 @@ from statemachine.commands.searches import (
     BeginGeneration,
     ConfirmSearch,
     EndSearch,
+    StartOptionSearch,
     StartSearch,
     StartSearch2,
     TellCandidate,
 )
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.searches import BestCandidateReevaluation, BestSearchCandidate, Search, SearchStatus
+from statemachine.experiments import option_searches
+from statemachine.schema.searches import (
+    BestCandidateReevaluation,
+    BestSearchCandidate,
+    OptionSearch,
+    Search,
+    SearchStatus,
+)
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import Txn
 from statemachine.transitions import handles
 from statemachine.types import Dimension
+from statemachine.work import pinned_templates
 from statemachine.work import queue as work_queue
 
 #: Placeholder value for a candidate whose evaluation failed.
@@ -77,6 +86,25 @@ def is_search_evaluation(txn: Txn, item: str) -> bool:
 @handles(StartSearch2)
 def start_search_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
     """Start a search whose options are stored in its row, in addition to the plain `StartSearch`."""
+    _refuse_invalid_names_or_confirmations(cmd)
+    spec = StartSearch(*(getattr(cmd, name) for name in StartSearch.__struct_fields__))
+    return start_search(txn, spec, cmd.names, cmd.confirmations)
+
+
+@handles(StartOptionSearch)
+def start_option_search(txn: Txn, cmd: StartOptionSearch) -> dict[str, object]:
+    """Start a search for a player's options, and pin the template that plays its games."""
+    _refuse_invalid_names_or_confirmations(cmd)
+    if cmd.evaluation is None or not cmd.evaluation.template:
+        raise Refused(Code.INVALID, f"search {cmd.search!r} tunes options, so it needs an evaluation with a template")
+    result: dict[str, object] = start_search(txn, cmd, cmd.names, cmd.confirmations)
+    if cmd.search not in txn.option_searches.rows:
+        template = pinned_templates.pin_template(txn, cmd.evaluation.template, cmd.evaluation.config)
+        txn.option_searches.put(cmd.search, OptionSearch(cmd.search, template))
+    return result
+
+
+def _refuse_invalid_names_or_confirmations(cmd: StartSearch2) -> None:
     if len(cmd.names) not in (0, len(cmd.space)):
         raise Refused(Code.INVALID, f"search {cmd.search!r} has {len(cmd.names)} names for {len(cmd.space)} parameters")
     if cmd.confirmations == 1 or (cmd.confirmations and cmd.evaluation is None):
@@ -85,8 +113,6 @@ def start_search_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
             f"invalid confirmations {cmd.confirmations} for search {cmd.search!r}: expected 0, or at least 2 if the "
             "search has an evaluation template",
         )
-    spec = StartSearch(*(getattr(cmd, name) for name in StartSearch.__struct_fields__))
-    return start_search(txn, spec, cmd.names, cmd.confirmations)
 
 
 @handles(StartSearch)
@@ -220,6 +246,8 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     if cmd.failure:
         txn.searches.change(cmd.search, values=values, failures=search.failures + 1, reason=cmd.failure)
         return {"search": cmd.search, "best": _get_best_objective_value(search)}
+    item_name = build_evaluation_item_name(cmd.search, cmd.generation, cmd.candidate)
+    option_searches.add_evaluation_to_totals(txn, cmd.search, item_name)
     best = search.best
     if best is None or is_better_objective_value(search.spec, value, best.value):
         best = BestSearchCandidate(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
@@ -233,6 +261,8 @@ def record_best_candidate_reevaluations(txn: Txn, cmd: ConfirmSearch) -> None:
     search = _require_running_search(txn, cmd.search)
     if not must_reevaluate_best_candidate(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
+    for item_name in list_reevaluation_work_item_ids(search):
+        option_searches.add_evaluation_to_totals(txn, cmd.search, item_name)
     txn.searches.change(
         cmd.search, confirmation=BestCandidateReevaluation(count_best_candidate_reevaluations(search), cmd.values)
     )
@@ -262,6 +292,9 @@ def end_search(txn: Txn, cmd: EndSearch) -> str:
     _require_running_search(txn, cmd.search)
     _cancel_evaluations(txn, search, stored_texts.SEARCH_ENDED.render(txn, status=cmd.status))
     status = SearchStatus(cmd.status)
+    if status is SearchStatus.FAILED and isinstance(search.spec, StartOptionSearch):
+        # The best of the few candidates that could play is not a result, and must not be mistaken for one.
+        search = txn.searches.change(cmd.search, best=None)
     # Discard the optimizer state, which is no longer needed and is by far the largest part of the row.
     txn.searches.change(cmd.search, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, optimizer="")
     txn.emit("SearchEnded", cmd.search, status=status, reason=cmd.reason, best=_get_best_objective_value(search))

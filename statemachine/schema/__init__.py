@@ -27,6 +27,7 @@
     prices      machine name             PriceHistory        joins, the clock, changes of a price
     pinned_templates  name@fingerprint   PinnedTemplate      the start of a test
     champion_periods  config number      ChampionPeriod      every change of a champion
+    option_searches  search id           OptionSearch        clients, reported values
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -46,6 +47,7 @@ from statemachine.feature_levels import (
     EXPERIMENT_BRANCHES,
     MATCH_PLANS,
     MODEL_LINEAGE,
+    OPTION_SEARCHES,
     PARAMETER_SEARCHES,
     POPULATION_TRAINING,
     PRICE_HISTORY,
@@ -67,7 +69,7 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
-from statemachine.schema.searches import Search
+from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work
 
@@ -105,6 +107,7 @@ TABLES: dict[str, type[Struct]] = {
     "prices": PriceHistory,
     "pinned_templates": PinnedTemplate,
     "champion_periods": ChampionPeriod,
+    "option_searches": OptionSearch,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -119,6 +122,7 @@ TABLE_LEVELS: dict[str, int] = {
     "prices": PRICE_HISTORY,
     "pinned_templates": TEST_CONDITIONS,
     "champion_periods": CHAMPION_PERIODS,
+    "option_searches": OPTION_SEARCHES,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -149,4 +153,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "prices": attrgetter("machine"),
     "champion_periods": lambda row: champion_period_key(row.config, row.number),
     "pinned_templates": attrgetter("name"),
+    "option_searches": attrgetter("search"),
 }

@@ -1,4 +1,4 @@
-"""The row type for parameter searches."""
+"""The row types for parameter searches."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.commands.searches import StartSearch
-from statemachine.feature_levels import SEARCH_CONFIRMATIONS
+from statemachine.commands.searches import StartOptionSearch, StartSearch
+from statemachine.feature_levels import OPTION_SEARCHES, SEARCH_CONFIRMATIONS
+from statemachine.schema.matches import Faults
 from statemachine.types import TextEnum
 from statemachine.versioned_structs import SinceLevel
 
@@ -39,7 +40,7 @@ class BestCandidateReevaluation(Struct, frozen=True, gc=False):
 
 
 class Search(Struct, frozen=True, gc=False):
-    spec: StartSearch
+    spec: StartSearch | Annotated[StartOptionSearch, SinceLevel(OPTION_SEARCHES)]
     status: SearchStatus
     seq: int
     started_at_ms: int
@@ -63,3 +64,19 @@ class Search(Struct, frozen=True, gc=False):
     confirmation: Annotated[BestCandidateReevaluation | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
     # Do not add fields: msgpack encodes a map of 16 entries with a different header, so replicas of older releases
     # would appear to diverge.
+
+
+class OptionSearch(Struct, frozen=True, gc=False):
+    """What a search for a player's options stores in addition to its `Search` row."""
+
+    search: str
+    #: The name of the pinned template that plays all games of the search.
+    template: str
+    #: Number of games in the evaluations whose values have been recorded.
+    games: int = 0
+    #: The crashes and time losses in these games. Player a is a candidate, and player b is the base.
+    faults: Faults = Faults()
+    #: Number of distinct openings in the book, or 0 if the program does not report it.
+    book_size: int = 0
+    #: Whether a repeated opening produces the same games.
+    deterministic: bool = False

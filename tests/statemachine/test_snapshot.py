@@ -17,7 +17,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import PinTemplate, StartPlan
 from statemachine.commands.populations import StartPopulation
-from statemachine.commands.searches import StartSearch
+from statemachine.commands.searches import StartOptionSearch, StartSearch
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork
 from statemachine.machine import StateMachine
@@ -114,6 +114,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster = busy()
     cluster.apply_steps(PinTemplate("run", "square8_2p"))
     cluster.apply_steps(PromoteModel("square8_2p", digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(StartOptionSearch("o", (Dimension("x", "0", "1"),), add_work("w"), "score"))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.versions import resolve_code_version
@@ -12,6 +14,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import ConditionOverrides
 from statemachine.errors import Code
 from statemachine.evaluation.conditions import are_players_run_by_play_stage, select_stage_for_players
+from statemachine.schema.conditions import Conditions
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
@@ -37,7 +40,7 @@ def build_condition_overrides(
     template_name = select_stage_for_players(config, players).template
     params = {name: param_to_string(value) for name, value in (body.params or {}).items()}
     for name in params:
-        _require_program_to_receive_parameter(state, template_name, name)
+        require_program_to_receive_parameter(state, template_name, name)
     if not body.referee:
         return ConditionOverrides(params)
     template = state.template(template_name)
@@ -51,7 +54,8 @@ def build_condition_overrides(
     raise Problem(Code.INVALID, f"cannot use the referee of version {body.referee!r}, because {problem}; omit it")
 
 
-def _require_program_to_receive_parameter(state: State, template_name: str, name: str) -> None:
+def require_program_to_receive_parameter(state: State, template_name: str, name: str) -> None:
+    """Raise Problem unless a user can set this parameter of an evaluation program."""
     if advice := _ADVICE_FOR_RESERVED_PARAMS.get(name):
         raise Problem(Code.INVALID, f"invalid parameter {name!r}: the cluster sets it for each job; {advice}")
     template = state.template(template_name)
@@ -67,16 +71,27 @@ def _require_program_to_receive_parameter(state: State, template_name: str, name
 
 def build_conditions_view(state: State, test: Plan | Gauntlet) -> PlayingConditions | None:
     """Describe the conditions of a test, or return None if the test follows the current settings."""
-    conditions = test.conditions
-    if not conditions:
+    if not test.conditions:
         return None
+    has_referee_version = not (isinstance(test, Plan) and are_players_run_by_play_stage(test.spec.players))
+    return describe_conditions(state, test.spec.config, test.conditions, has_referee_version=has_referee_version)
+
+
+def omit_reserved_params(params: Mapping[str, str]) -> dict[str, str]:
+    """Return the parameters of an evaluation without those that the cluster sets for each job."""
+    return {name: value for name, value in params.items() if name not in _ADVICE_FOR_RESERVED_PARAMS}
+
+
+def describe_conditions(
+    state: State, key: str, conditions: Conditions, *, has_referee_version: bool = True
+) -> PlayingConditions | None:
+    """Describe conditions under which games of config `key` are played, or return None if no template is pinned."""
     template, pinned = state.template(conditions.template), state.pinned_templates.get(conditions.template)
     if template is None or pinned is None:
         return None
-    has_referee_version = not (isinstance(test, Plan) and are_players_run_by_play_stage(test.spec.players))
-    config = state.config(test.spec.config)
+    config = state.config(key)
     has_harness = has_referee_version and not (config is not None and config.evaluation_only)
-    defaults = {name: value for name, value in template.defaults.items() if name not in _ADVICE_FOR_RESERVED_PARAMS}
+    defaults = omit_reserved_params(template.defaults)
     return PlayingConditions(
         template=pinned.source,
         command=[*template.argv],

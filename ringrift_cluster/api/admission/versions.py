@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from executors.engines.version_players import extract_code_version_prefix
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.artifacts.registry import list_players_in_use
 from statemachine.errors import Code
-from statemachine.schema.plans import PlanStatus
 from statemachine.settings.projects import DIRTY, ProjectVersion, ProjectVersions
 from statemachine.state import State
 from statemachine.work.project_versions import PROJECT, versions_in_use
@@ -68,9 +68,8 @@ def _find_versions_by_prefix(versions: ProjectVersions, digits: str) -> list[Pro
 
 
 def find_versions_to_keep(state: State) -> set[str]:
-    """Return the digests of the versions that must stay listed: in use, or in a running tournament or A/B test."""
-    plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
-    prefixes = (extract_code_version_prefix(player) for players in plans for player in players)
+    """Return the digests of the versions that must stay listed: in use, or playing in a test or a search."""
+    prefixes = map(extract_code_version_prefix, list_players_in_use(state))
     playing_prefixes = tuple(filter(None, prefixes))
     digests = (version.digest for project in state.projects().values() for version in project.versions)
     return versions_in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}

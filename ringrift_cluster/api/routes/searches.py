@@ -13,6 +13,8 @@ from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
+from ringrift_cluster.api.admission import option_search_views
+from ringrift_cluster.api.admission.option_searches import build_option_search, find_base_of_request
 from ringrift_cluster.api.admission.search_inputs import check_search_inputs
 from ringrift_cluster.api.admission.work import (
     apply_config_defaults,
@@ -49,7 +51,14 @@ from ringrift_cluster.protocol.searches import (
     SearchState,
 )
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
+from statemachine.commands.searches import (
+    MAX_DIMENSIONS,
+    EndSearch,
+    StartOptionSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
@@ -88,24 +97,19 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
 
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
     job template reads these parameters as `{name}`, and a parameter that the program would not receive is refused.
-    Repeating the same request with the same search ID has no effect.
+    With the `config` of an engine, the parameters are options of a player instead. Repeating the same request with
+    the same search ID has no effect.
 
     The result has a `note` if the search waits for external workers or reports, or relies on spec.json.
     """
     name = choose_resource_id(call, body.search_id, "search")
     space = tuple(range_to_dimension(key, parameter) for key, parameter in body.space.items())
-    evaluation = _build_evaluation_item(body, name)
-    if body.key:
-        space, evaluation = await read_state(call, lambda state: _prepare_heuristic_tuning(state, name, body, space))
-    elif not space:
-        message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
-        raise Problem(Code.INVALID, message)
     command = StartSearch(
         search=name,
         space=space,
-        evaluation=evaluation,
-        measure=body.measure or (SCORE if body.key else ""),
-        maximize=body.maximize or bool(body.key),
+        evaluation=_build_evaluation_item(body, name),
+        measure=body.measure,
+        maximize=body.maximize,
         population=body.population_size,
         spare=body.spare,
         generations=body.generations,
@@ -114,6 +118,13 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         sigma_milli=round(1000 * body.sigma),
         seed=body.seed,
     )
+    option_search = await read_state(call, partial(_build_option_search_if_requested, body=body, search=command))
+    if option_search is not None:
+        return await commit_command(call, option_search)
+    _refuse_invalid_request_without_base(body)
+    if body.key:
+        space, evaluation = await read_state(call, lambda state: _prepare_heuristic_tuning(state, name, body, space))
+        command = replace(command, space=space, evaluation=evaluation, measure=body.measure or SCORE, maximize=True)
     note = await _validate_evaluation(call, body, command)
     confirmations = body.confirmations
     if confirmations is msgspec.UNSET:
@@ -122,6 +133,26 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
     outcome = await commit_command(call, _upgrade_search_command_if_needed(command, confirmations))
     return replace(outcome, result={**outcome.result, "note": note}) if note else outcome
+
+
+def _build_option_search_if_requested(state: State, body: SearchStart, search: StartSearch) -> StartOptionSearch | None:
+    base = find_base_of_request(state, body)
+    if not base:
+        return None
+    confirmations = DEFAULT_CONFIRMATIONS if body.confirmations is msgspec.UNSET else body.confirmations
+    return build_option_search(state, body, search, base, confirmations)
+
+
+def _refuse_invalid_request_without_base(body: SearchStart) -> None:
+    if body.params or body.priority is not msgspec.UNSET:
+        message = "`params` and `priority` apply only to a search for options; add `base`, or set them in `evaluation`"
+        raise Problem(Code.INVALID, message)
+    if not body.key and not body.space:
+        message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
+        raise Problem(Code.INVALID, message)
+    if len(body.space) > MAX_DIMENSIONS:
+        message = f"`space` has {len(body.space)} parameters, but the limit is {MAX_DIMENSIONS}; search fewer at a time"
+        raise Problem(Code.INVALID, message)
 
 
 def _upgrade_search_command_if_needed(command: StartSearch, confirmations: int) -> StartSearch:
@@ -189,6 +220,8 @@ def _check_evaluation(state: State, body: SearchStart, search: StartSearch) -> s
 
 def describe_external_evaluation(state: State, search: StartSearch) -> str:
     """Explain what a search waits for if the cluster's nodes do not evaluate its candidates, or return ""."""
+    if isinstance(search, StartOptionSearch):
+        return ""
     if search.evaluation is None:
         return (
             "no job evaluates the candidates, so the search waits for external reports; send them with "
@@ -229,9 +262,10 @@ def build_search_view(state: State, row: Search, detailed: bool) -> SearchState:
             fitness = float(value) if has_fitness else None
             status = "told" if has_fitness else value or unreported_status
             work_id = build_evaluation_item_name(search.search, row.generation, number) if search.evaluation else ""
-            candidates.append(
-                Candidate(number, map_parameter_names_to_values(row, parameters), fitness, status, work_id)
-            )
+            faults = option_search_views.read_faults_of_match(state, work_id)
+            values = map_parameter_names_to_values(row, parameters)
+            candidates.append(Candidate(number, values, fitness, status, work_id, faults))
+    repeats_games = option_search_views.do_confirmations_repeat_games(state, row)
     return build_struct_from_attributes(
         SearchState,
         row,
@@ -243,7 +277,8 @@ def build_search_view(state: State, row: Search, detailed: bool) -> SearchState:
         candidates=candidates,
         test_id=_find_abtest_of_best_weights(state, row) if detailed else "",
         waits_for=describe_external_evaluation(state, search) if row.status is SearchStatus.RUNNING else "",
-        estimate=_estimate_fitness_from_reevaluations(row),
+        estimate=None if repeats_games else _estimate_fitness_from_reevaluations(row),
+        tuning=option_search_views.build_option_tuning_view(state, row),
         confirmations=count_best_candidate_reevaluations(row),
     )
 
@@ -309,6 +344,12 @@ async def apply_best_parameters(call: CurrentCall, body: Body[SearchApply]) -> O
 def _build_best_parameters_setting_change(state: State, body: SearchApply) -> ChangeSetting:
     """Build the command that writes a search's best parameters to a setting."""
     search = _require_search(state, body.search_id)
+    if isinstance(search.spec, StartOptionSearch):
+        raise Problem(
+            Code.INVALID,
+            f"cannot apply search {body.search_id!r}, because no setting holds the options of a player; verify the "
+            "options with the command that `search show` prints, and make them the defaults of your engine",
+        )
     setting = state.settings.get(body.setting)
     if setting is None:
         raise Problem(Code.NOT_FOUND, f"unknown setting {body.setting!r}")

@@ -5,9 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+import msgspec
 from msgspec.structs import replace
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.commands.conditions import (
+    format_conditions,
+    parse_condition_params,
+    warn_if_project_file_differs,
+)
+from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.checks import refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -23,13 +30,25 @@ from ringrift_cluster.cli.core.context import (
     read_text_argument,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
+from ringrift_cluster.client import Client
+from ringrift_cluster.projects.engine_configs import choose_default_base
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.decoding import coerce_values_to_type, drop_nulls_and_convert_whole_floats
 from ringrift_cluster.protocol.ranges import parse_range
-from ringrift_cluster.protocol.searches import Estimate, Range, SearchFilter, SearchReport, SearchStart, SearchState
+from ringrift_cluster.protocol.searches import (
+    Estimate,
+    OptionTuning,
+    Range,
+    SearchFilter,
+    SearchReport,
+    SearchStart,
+    SearchState,
+)
 from ringrift_cluster.protocol.work import NewWork
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
 
 app = Group(help="Optimize the parameters of a program with CMA-ES.")
 
@@ -70,7 +89,8 @@ def start_parameter_search(
     template: Annotated[
         str,
         Option(
-            help="Job template that evaluates candidates. If omitted, submit results with `search report`.",
+            help="Job template that evaluates candidates. Without a template or an engine's config, submit results "
+            "with `search report`.",
             names="template",
         ),
     ] = "",
@@ -80,8 +100,16 @@ def start_parameter_search(
     config: Annotated[
         str,
         Option(
-            help="Game config of the evaluations. Without --space and --template, the search optimizes the "
-            "heuristic weights of this config."
+            help="Game config of the evaluations. Without --template, the search tunes the options in --space if "
+            "this is an engine's config. Without --space, it optimizes the heuristic weights of this config."
+        ),
+    ] = "",
+    base: Annotated[
+        str,
+        Option(
+            help="The player whose options are tuned, and which all candidates play against, as in `abtest start`: "
+            "for example git:master, champion or current,Threads=2. Default for an engine's config: current.",
+            names="model",
         ),
     ] = "",
     games: Annotated[int, Option(help="Games per candidate. 0 uses the size of a gating job.", min=0)] = 0,
@@ -102,7 +130,7 @@ def start_parameter_search(
         int | None,
         Option(
             help="Number of new evaluations of the best parameters, which give an unbiased estimate of their value. "
-            "Default: 8 with --template. Use 0 if evaluations are deterministic.",
+            "Default: 8 with --template or a base. Use 0 if evaluations are deterministic.",
             min=0,
         ),
     ] = None,
@@ -124,10 +152,17 @@ def start_parameter_search(
     if (file is None) == (space is None) and not tunes_heuristic:
         text = "search start requires one of --space, --file, or only --config (to optimize the config's heuristic)."
         raise fail(text, EXIT_USAGE)
-    if param and not template:
-        text = f"no program would receive --param {param[0]!r}, because the search has no --template; remove it."
-        raise fail(text, EXIT_USAGE)
+    if base and (template or not (config and space)):
+        raise fail("--base requires --config and --space, and cannot be combined with --template.", EXIT_USAGE)
     refuse_mistyped_configs(call.client, [config], force=force)
+    if config and space and not template:
+        base = base or _fetch_default_base(call.client, config)
+    if param and (file is not None or not (template or base)):
+        text = (
+            f"no program would receive --param {param[0]!r}; remove it, or use it with --space and either --template "
+            "or an engine's config."
+        )
+        raise fail(text, EXIT_USAGE)
     if file is not None:
         try:
             definition = drop_nulls_and_convert_whole_floats(text_files.parse_json(read_text_argument(file)))
@@ -155,11 +190,38 @@ def start_parameter_search(
             patience=patience,
             target=target,
         )
+    if base:
+        if work_type != "search":
+            raise fail(f"--type {work_type} has no effect when options are tuned; remove it.", EXIT_USAGE)
+        params = parse_condition_params(param)
+        (player,) = upload_git_players(call, config, [base])
+        request = replace(request, config=config, base=player, params=params, priority=priority)
     if confirmations is not None:
         request = replace(request, confirmations=confirmations)
     if force and request.evaluation is not None:
         request = replace(request, force=True)
-    call.emit(call.client.search_start(request), _format_start_result)
+    outcome = call.client.search_start(request)
+    call.emit(outcome, _format_start_result)
+    if base:
+        (search,) = call.client.searches(SearchFilter(search_id=outcome.result["search"])).searches
+        warn_if_project_file_differs(call.client, config, search.tuning.conditions if search.tuning else None)
+    elif config and space and not template:
+        print_text(
+            f"ringrift-node: --config has no effect, because {config} is not a registered engine project; to tune "
+            "the options of one of its players, add --base, such as --base champion.",
+            err=True,
+        )
+
+
+def _fetch_default_base(client: Client, key: str) -> str:
+    """Return the base that a search of config `key` has by default, or "" if that is not an engine's config."""
+    settings = {setting.name: setting.value for setting in client.settings().settings}
+    if f"config/{key}" not in settings:
+        return ""
+    config = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig)
+    template_json = settings.get(f"template/{config.gate.stage.template}")
+    template = None if template_json is None else msgspec.json.decode(template_json, type=Template)
+    return choose_default_base(config, template)
 
 
 def _format_start_result(outcome: Outcome) -> Iterable[str]:
@@ -182,9 +244,16 @@ def list_searches(call: CliContext, limit: Limit = 50) -> None:
         "estimate_(95%_CI)": lambda row: row.estimate and _format_fitness_with_margin(row.estimate),
         "best_evaluation": lambda row: row.best and row.best.fitness,
         "parameters": lambda row: row.best and row.best.params,
-        "reason": lambda row: row.reason or ("evaluated outside the cluster" if row.waits_for else ""),
+        "reason": _summarize_search_status,
     }
     call.emit_list(call.client.searches(SearchFilter(limit=limit)), columns, cells)
+
+
+def _summarize_search_status(row: SearchState) -> str:
+    remarks = [row.reason, "evaluated outside the cluster" if row.waits_for else ""]
+    if row.tuning and (fault_count := sum(row.tuning.faults.values())):
+        remarks.append(f"{fault_count} crashes or time losses")
+    return "; ".join(filter(None, remarks))
 
 
 @app.command("show")
@@ -214,22 +283,39 @@ def _format_search_details(row: SearchState) -> Iterable[Printable]:
         yield row.waits_for
     if row.reason:
         yield row.reason
+    if row.tuning:
+        yield from _format_option_tuning(row.tuning, row.status)
     if row.best:
         if row.estimate:
             basis = f"95 % confidence interval from {row.estimate.evaluations} new evaluations"
             yield f"estimated value of the best parameters: {_format_fitness_with_margin(row.estimate)} ({basis})"
         elif row.confirmations and row.status == "running":
             yield f"the search will end with {row.confirmations} new evaluations of the best parameters"
-        elif row.confirmations and row.status == "completed":
+        elif row.confirmations and row.status == "completed" and not (row.tuning and row.tuning.warnings):
             yield "no estimate: fewer than two new evaluations of the best parameters succeeded"
         origin = f"generation {row.best.generation}, from {row.best.source or 'a report'}"
         yield f"best single evaluation, too optimistic if results are noisy: {row.best.fitness!r} ({origin})"
         yield Table(["parameter", "value"], row.best.params.items())
     if row.test_id:
         yield f"to see whether self-play uses these parameters: ringrift-node abtest show {row.test_id}"
+    faults_column = "faults" if any(candidate.faults for candidate in row.candidates) else ""
     yield Table.from_objects(
-        row.candidates, "candidate=individual_idx status value=fitness parameters=params work=work_id"
+        row.candidates, f"candidate=individual_idx status value=fitness {faults_column} parameters=params work=work_id"
     )
+    if row.tuning and row.tuning.verify_command:
+        yield "to verify the best options against the base:"
+        yield row.tuning.verify_command
+
+
+def _format_option_tuning(tuning: OptionTuning, status: str) -> Iterable[str]:
+    yield f"base: {tuning.base} ({tuning.config}), {tuning.games} games played"
+    yield from format_conditions(tuning.conditions, status)
+    for side, player in (("a", "candidates"), ("b", "base")):
+        crashes, time_losses = tuning.faults[f"crashes_{side}"], tuning.faults[f"time_losses_{side}"]
+        if crashes or time_losses:
+            yield f"faults of the {player}: {crashes} crashes, {time_losses} time losses"
+    for warning in tuning.warnings:
+        yield f"warning: {warning}"
 
 
 # Without this setting, click parses a negative value as an option.

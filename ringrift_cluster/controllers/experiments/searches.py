@@ -20,10 +20,18 @@ from executors.jobs.search_messages import (
     encode_message_chunks,
 )
 from executors.text import numbers
+from ringrift_cluster.controllers.experiments import option_searches
 from ringrift_cluster.controllers.work_defaults import apply_work_defaults
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    ConfirmSearch,
+    EndSearch,
+    StartOptionSearch,
+    StartSearch,
+    TellCandidate,
+)
 from statemachine.commands.work import AddWork
 from statemachine.experiments.searches import (
     FAILED,
@@ -61,7 +69,9 @@ def advance_parameter_searches(state: State) -> list[Command]:
     for search in state.searches.values():
         if search.status is not SearchStatus.RUNNING:
             continue
-        if search.best is not None and _is_target_reached(search.spec, search.best.value):
+        if error := _describe_player_that_cannot_play(state, search):
+            commands.append(_build_end_search_command(search, SearchStatus.FAILED, error))
+        elif search.best is not None and _is_target_reached(search.spec, search.best.value):
             reason = f"the target value {search.spec.target} was reached"
             commands += _finish_search(state, search, SearchStatus.COMPLETED, reason)
         elif generation_needs_results(search):
@@ -69,6 +79,15 @@ def advance_parameter_searches(state: State) -> list[Command]:
         else:
             commands += _start_next_generation(state, search)
     return commands
+
+
+def _describe_player_that_cannot_play(state: State, search: Search) -> str:
+    """Return the error that ends an option search, such as an option that the engine rejects, or an empty string."""
+    if not isinstance(search.spec, StartOptionSearch):
+        return ""
+    candidate_numbers = range(len(search.candidates))
+    names = [build_evaluation_item_name(search.spec.search, search.generation, number) for number in candidate_numbers]
+    return option_searches.describe_player_that_cannot_play(state, [*names, *list_reevaluation_work_item_ids(search)])
 
 
 def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
@@ -96,9 +115,13 @@ def _reevaluate_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
     names = list_reevaluation_work_item_ids(search)
-    missing_names = [name for name in names if name not in state.work]
-    if missing_names:
-        return [_build_evaluation(state, search, name, search.best.candidate) for name in missing_names]
+    missing_items = [
+        _build_evaluation(state, search, name, search.best.candidate, number)
+        for number, name in enumerate(names, start=len(search.candidates))
+        if name not in state.work
+    ]
+    if missing_items:
+        return missing_items
     items = [state.work[name] for name in names]
     if any(item.status in OPEN_WORK for item in items):
         return []
@@ -106,10 +129,15 @@ def _reevaluate_best_candidate(state: State, search: Search) -> list[Command]:
     return [ConfirmSearch(search.spec.search, tuple(filter(None, values)))]
 
 
-def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[str, ...]) -> Command:
+def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[str, ...], number: int) -> Command:
+    """Build the evaluation with this number in the current generation. Confirmations follow the last candidate."""
+    values = map_parameter_names_to_values(search, candidate)
+    if isinstance(search.spec, StartOptionSearch):
+        match_number = option_searches.count_matches_before_generation(search, search.generation) + number
+        return option_searches.build_candidate_match(state, search.spec, name, values, match_number)
     evaluation = search.spec.evaluation
     assert evaluation is not None
-    params = build_candidate_evaluation_params(evaluation, map_parameter_names_to_values(search, candidate))
+    params = build_candidate_evaluation_params(evaluation, values)
     return apply_work_defaults(state, replace(evaluation, work=name, params=params))
 
 
@@ -140,7 +168,7 @@ def _queue_evaluations_and_record_results(state: State, search: Search) -> list[
         name = build_evaluation_item_name(spec.search, search.generation, number)
         item = state.work.get(name)
         if item is None:
-            commands.append(_build_evaluation(state, search, name, search.candidates[number]))
+            commands.append(_build_evaluation(state, search, name, search.candidates[number], number))
         elif item.status not in OPEN_WORK:
             value, failure = read_measured_value(item, spec.measure)
             commands.append(TellCandidate(spec.search, search.generation, number, value, failure, source=name))

@@ -19,7 +19,7 @@ from executors.workloads import cma_es
 from executors.workloads.contract import StopSignal, WorkloadError
 from statemachine.commands import encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
-from statemachine.commands.searches import BeginGeneration, StartSearch
+from statemachine.commands.searches import BeginGeneration, StartOptionSearch, StartSearch
 from statemachine.experiments.searches import FAILED, MAX_NUMBERS
 from statemachine.types import Dimension
 
@@ -84,9 +84,21 @@ def test_failed_candidates_are_the_worst_and_unknown_ones_do_not_count():
     assert cma_es._results_to_costs((FAILED, FAILED), maximize=False) == [0.0, 0.0]
 
 
-def test_the_largest_search_fits_into_the_log():
-    space = tuple(Dimension(f"parameter-{n}", "-1000000", "1000000") for n in range(64))
-    search = StartSearch("s", space, population=MAX_NUMBERS // 64)
+def test_the_compact_state_of_a_large_search_gives_the_same_candidates(monkeypatch: pytest.MonkeyPatch):
+    search = StartSearch("s", tuple(Dimension(f"x{n}", "-1", "1") for n in range(5)))
+
+    def cost(candidate: tuple[str, ...]) -> float:
+        return sum(weight * float(value) ** 2 for weight, value in enumerate(candidate, 1))
+
+    full_state_value, _ = found(search, cost, 8)
+    monkeypatch.setattr(cma_es, "MAX_DIMENSIONS", 4)
+    assert found(search, cost, 8)[0] == pytest.approx(full_state_value)
+
+
+@pytest.mark.parametrize(("kind", "size"), [(StartSearch, 64), (StartOptionSearch, 128)])
+def test_the_largest_search_fits_into_the_log(kind: type[StartSearch], size: int):
+    space = tuple(Dimension(f"parameter-{n}", "-1000000", "1000000") for n in range(size))
+    search = kind("s", space, population=MAX_NUMBERS // size)
     answer = cma_es.answer(CandidatesRequest(search, 1))
     values = tuple(repr(float(one[0])) for one in answer.candidates)
     question = CandidatesRequest(search, 2, answer.optimizer, values)
