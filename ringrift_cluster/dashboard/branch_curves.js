@@ -43,7 +43,11 @@ function branchChart(parent, runs, options, draw) {
   const parentLine = championLine(parent, parent, 0, from, (store.status.totals[parent]?.spent?.machine_ms ?? 0) / HOUR_MS - from);
   const to = Math.max(...endHours, parentLine.until, MIN_AXIS_HOURS);
   const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index]))];
-  return draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis(machineHoursUnit()), empty: "No rated champion yet", ...options });
+  const hasRollback = lines.some((line) => line.points.some((point) => point.ringed && point.x >= 0));
+  return [
+    draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis(machineHoursUnit()), empty: "No rated champion yet", ...options }),
+    hasRollback && h("p", { class: "dim" }, "A ring marks a rollback."),
+  ];
 }
 
 /** Draw one chart if its lines can be distinguished, otherwise one small chart per branch. */

@@ -28,7 +28,7 @@ def read_results_and_periods(state: State, config: str) -> tuple[ConfigResults, 
 async def rate_champions(cache: RatingCache, results: ConfigResults, periods: Periods) -> dict[str, Ranking]:
     """Return ratings by digest, including those of champions that belong to the config's parent or to a branch."""
     owners = {results.models[period.model].config for period in periods if period.model in results.models}
-    ratings = {}
+    ratings: dict[str, Ranking] = {}
     for owner in sorted(owners):
         owner_results = results if owner == results.config else replace(results, config=owner)
         fit = await cache.get_or_fit_ratings(owner_results)
