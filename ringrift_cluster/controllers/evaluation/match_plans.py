@@ -109,7 +109,7 @@ def _explain_if_plan_settings_are_gone(state: State, plan: Plan) -> str:
     if plan.conditions and (version := find_unlisted_pinned_version(state, plan.conditions.template)):
         return f"the test's code version {version[:12]} is no longer listed in its project; start a new test"
     pinned = state.pinned_templates.get(plan.conditions.template) if plan.conditions else None
-    if pinned is not None and pinned.version and not is_available(state, pinned.version):
+    if pinned is not None and pinned.version in state.artifacts and not is_available(state, pinned.version):
         return f"the test's code version {pinned.version[:12]} is no longer available on any node; start a new test"
     return ""
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY, MAX_UNPLAYED, advance_match_plans
+from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.match_plans import MAX_UNPLAYED, advance_match_plans
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine import settings as st
@@ -142,12 +143,12 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
 
 
 def give_up(cluster: StateMachineCluster, work: str, error: str) -> None:
-    """Fail the evaluation on three nodes."""
-    for number in range(3):
-        name = f"bad{number}"
+    """Fail the evaluation on every node."""
+    nodes = ("a", "b", "c")
+    for name in nodes:
         if name not in cluster.state.peers:
             cluster.apply_steps(join_node(name, slots=64))
-        cluster.advance_time(60_000, beating=("a", "bad0", "bad1", "bad2"))
+        cluster.advance_time(60_000, beating=[node for node in nodes if node in cluster.state.peers])
         cluster.apply_steps(assign_work(work, name), start_job(work), fail_job(work, error=error))
 
 

@@ -153,13 +153,13 @@ def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it
         refused = next(rejected, None)
     assert refused.evidence is not None
     assert refused.config == KEY
-    assert {10, 40} <= numbers_in(refused.evidence.note)
+    assert {20, 80} <= numbers_in(refused.evidence.note)
     assert "random" in refused.evidence.note
 
 
 @pytest.mark.parametrize(("pairs", "is_rejected"), [(1, False), (20, True)])
 def test_a_check_that_was_stopped_after_a_few_games_rejects_no_model(pairs: int, is_rejected: bool) -> None:
-    fleet = learning(score=lambda work: 4 if "random" in work else 3)
+    fleet = learning(peers=1, slots=2, score=lambda work: 4 if "random" in work else 3)
     for _ in range(20):
         fleet.run_round()
     fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))

@@ -1,0 +1,270 @@
+"""No verdict rests on one bad node, on crashes, on repeated games or on voided games."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
+from ringrift_cluster.controllers.evaluation.verdict_checks import CONFIRMATION_TIMEOUT_MS
+from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
+from ringrift_cluster.scheduler.placement import place_work
+from statemachine import queries
+from statemachine.alarms.current import active_alarms
+from statemachine.commands import Command
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
+from statemachine.commands.matches import VoidNodeMatches
+from statemachine.commands.peers import DrainPeer
+from statemachine.commands.plans import OneSidedSprt, StartPlan, StartPlan2
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.evaluation.reviews import get_results_by_node, get_review
+from statemachine.schema.jobs import Job
+from statemachine.settings import Timing
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.templates import Template
+from statemachine.tallies import sum_node_results, total_games
+from statemachine.types import Format, MatchResult, PeerFacts, Tally
+from tests.support.fleet import Fleet
+from tests.support.state_machine import digest_of
+
+KEY = "game_2p"
+PLAYERS = ("patch", "base")
+SPRT = StartPlan2("t", KEY, Format.SEQUENTIAL, PLAYERS, 10_000, sprt=OneSidedSprt(0, 50_000))
+CHAMPION, CANDIDATE = digest_of("champion"), digest_of("candidate")
+BUILD_ERROR = "player a cannot play: the build failed\n" + "warning: unused variable\n" * 20 + "eval.c:7: error"
+
+#: Returns the outcome of a job, given its work item.
+Behavior = Callable[[Job, AddWork], Command]
+
+
+def play_games(weights: tuple[int, int, int], **extra_counts: int) -> Behavior:
+    """Play with these odds of a loss, a draw and a win for player a. A count of -1 stands for every game."""
+
+    def complete(job: Job, spec: AddWork) -> Command:
+        generator, groups = random.Random(job.job), int(spec.params["groups"])
+        pairs = [generator.choices(range(3), weights, k=2) for _ in range(groups)]
+        results = Counter(points for pair in pairs for points in pair)
+        histogram = tuple(sum(sum(pair) == points for pair in pairs) for points in range(5))
+        tally = Tally(1, 1, results[2], results[0], results[1])
+        match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
+        counts = {name: 2 * groups if count < 0 else count for name, count in extra_counts.items()}
+        return CompleteJob(job.job, job.fence, {"games": 2 * groups, **counts}, match=match)
+
+    return complete
+
+
+def fail_to_build(job: Job, spec: AddWork) -> Command:
+    return FailJob(job.job, job.fence, "user", BUILD_ERROR, 1)
+
+
+STRONGER, WEAKER = play_games((1, 2, 3)), play_games((3, 2, 1))
+CRASHES, ALWAYS_LOSES = play_games((1, 0, 0), crashes_a=-1), play_games((1, 0, 0))
+
+
+class MixedFleet(Fleet):
+    """Each node has its own behavior. The node `bad` finishes a job in every round, and the others in every fifth."""
+
+    def __init__(self, behaviors: dict[str, Behavior], *, max_attempts: int = 3, **gate_settings: object) -> None:
+        super().__init__(peers=0, profile=None)
+        self.policies = (advance_candidate_baseline_checks, run_gauntlets, advance_match_plans, place_work)
+        self.behaviors = behaviors
+        self.round_number = 0
+        stage = Stage("referee", max_attempts=max_attempts)
+        gate = replace(Gate(stage, groups_per_job=8, baselines=()), **gate_settings)
+        settings = {
+            "timing": Timing(backoff_ms=500),
+            "template/referee": Template(argv=("referee", "{first_opening}", "{opening_seed}"), seats_a=1),
+            f"config/{KEY}": GameConfig(stage, Selfplay(stage), Training(stage), gate),
+        }
+        self.apply(*(ChangeSetting(name, settings_codec.encode(value)) for name, value in settings.items()))
+        for name in behaviors:
+            self.join(name, PeerFacts(cpu_slots=1))
+
+    def run_until(self, condition: Callable[[], object], rounds: int = 400) -> bool:
+        for _ in range(rounds):
+            if condition():
+                return True
+            self.round_number += 1
+            self.run_policies()
+            for job in self.list_live_jobs():
+                self.apply(ReportJob(job.job, job.fence, "running"))
+                if job.peer in self.behaviors and (job.peer == "bad" or self.round_number % 5 == 0):
+                    self.apply(self.behaviors[job.peer](job, self.state.work[job.work].spec))
+            self.send_heartbeats()
+        return bool(condition())
+
+    def finish_test(self, start: Command | None = SPRT) -> tuple[str, str]:
+        if start is not None:
+            self.apply(start)
+        assert self.run_until(lambda: self.state.plans["t"].finished_at_ms)
+        return self.state.plans["t"].status, self.state.plans["t"].winner
+
+    def add_models(self) -> None:
+        self.apply(RegisterArtifact(CHAMPION, 1, "model", KEY, self.names[0]))
+        assert self.run_until(lambda: queries.champion_digest(self.state, KEY))
+        self.apply(RegisterArtifact(CANDIDATE, 1, "model", KEY, self.names[0]))
+
+    def finish_gate(self) -> str:
+        self.add_models()
+        assert self.run_until(lambda: any(test.finished_at_ms for test in self.state.gauntlets.values()))
+        return next(iter(self.state.gauntlets.values())).status
+
+    def get_alerts(self) -> dict[str, str]:
+        return {alarm.kind: alarm.sentence for alarm in active_alarms(self.state)}
+
+    def count_games(self) -> int:
+        return total_games(sum_node_results(get_results_by_node(self.state, self.state.plans["t"]).values()).tally)
+
+
+@pytest.mark.parametrize(
+    "behaviors",
+    [{"bad": CRASHES, "good": STRONGER}, {"bad": ALWAYS_LOSES, "good": STRONGER, "fine": STRONGER}],
+    ids=["crashes", "silent losses"],
+)
+def test_a_fast_bad_node_is_excluded_and_named(behaviors):
+    fleet = MixedFleet(behaviors)
+    assert fleet.finish_test() == ("completed", "patch")
+    assert [entry.node for entry in get_review(fleet.state.plans["t"]).excluded] == ["bad"]
+    assert "--node bad" in fleet.get_alerts()["excluded_nodes"]
+    assert all(match.voided for match in fleet.state.matches.values() if match.peer == "bad")
+
+
+@pytest.mark.parametrize("bad", [CRASHES, ALWAYS_LOSES, fail_to_build], ids=["crashes", "losses", "build"])
+def test_a_bad_node_does_not_decide_a_gate(bad):
+    fleet = MixedFleet({"good": STRONGER, "fine": STRONGER, "bad": bad})
+    assert fleet.finish_gate() == "accepted"
+    assert queries.champion_digest(fleet.state, KEY) == CANDIDATE
+
+
+@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_a_build_that_fails_on_one_node_is_retried_on_another(max_attempts):
+    fleet = MixedFleet({"bad": fail_to_build, "good": WEAKER}, max_attempts=max_attempts)
+    assert fleet.finish_test() == ("completed", "base")
+    assert fleet.state.plans["t"].forfeits == ()
+    assert "drain bad" in fleet.get_alerts()["nodes_failing_tests"]
+    assert all(len(item.failed_on) <= 1 for item in fleet.state.work.values())
+
+
+def test_a_tournament_player_does_not_forfeit_on_one_node():
+    fleet = MixedFleet({"bad": fail_to_build, "good": STRONGER})
+    assert fleet.finish_test(StartPlan("t", KEY, Format.ROUND_ROBIN, PLAYERS, 64)) == ("completed", "patch")
+    assert fleet.state.plans["t"].forfeits == ()
+
+
+@pytest.mark.parametrize("node_count", [1, 2, 8])
+@pytest.mark.parametrize("behavior", [fail_to_build, CRASHES], ids=["build", "crashes"])
+def test_a_player_that_fails_everywhere_ends_the_test_without_a_winner(behavior, node_count):
+    fleet = MixedFleet({f"node{number}": behavior for number in range(node_count)})
+    assert fleet.finish_test() == ("abandoned", "")
+    reason = fleet.state.plans["t"].reason
+    assert reason == BUILD_ERROR if behavior is fail_to_build else reason.startswith("player a cannot play")
+
+
+def test_a_candidate_is_not_promoted_because_the_champion_crashes():
+    fleet = MixedFleet({"only": play_games((0, 0, 1), crashes_b=-1)})
+    assert fleet.finish_gate() == "abandoned"
+    assert queries.champion_digest(fleet.state, KEY) == CHAMPION
+
+
+@pytest.mark.parametrize(("other_node", "status"), [(CRASHES, "rejected"), (STRONGER, "champion")])
+def test_a_model_that_crashes_on_two_nodes_is_not_promoted_without_a_gate(other_node, status):
+    fleet = MixedFleet({"bad": STRONGER, "other": STRONGER}, promote="always", baselines=("random",))
+    fleet.add_models()
+    fleet.behaviors = {"bad": CRASHES, "other": other_node}
+    assert fleet.run_until(lambda: fleet.state.models[CANDIDATE].status != "candidate")
+    assert fleet.state.models[CANDIDATE].status == status
+
+
+def test_two_nodes_that_disagree_wait_for_a_third():
+    fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": STRONGER})
+    fleet.apply(SPRT)
+    assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=120)
+    review = get_review(fleet.state.plans["t"])
+    assert (review.excluded, review.hold.nodes) == ((), ("bad", "good"))
+    assert "--node" not in fleet.get_alerts()["postponed_verdicts"] + fleet.get_alerts().get("deviating_nodes", "")
+    assert advance_match_plans(fleet.state) == []
+    fleet.behaviors["third"] = STRONGER
+    fleet.join("third", PeerFacts(cpu_slots=1))
+    assert fleet.finish_test(None) == ("completed", "patch")
+
+
+@pytest.mark.parametrize(("crashes", "is_decided"), [(0, True), (1, False)])
+def test_a_verdict_waits_for_a_busy_node_only_for_a_while_unless_players_crash(crashes, is_decided):
+    fleet = MixedFleet({"bad": play_games((1, 2, 3), crashes_b=crashes)})
+    fleet.join("busy", PeerFacts(cpu_slots=1))
+    fleet.apply(DrainPeer("bad", drain=True), AddWork("long", "training", template="referee", timeout_ms=10**9))
+    fleet.run_policies()
+    fleet.apply(DrainPeer("bad", drain=False), SPRT)
+    assert fleet.run_until(lambda: get_review(fleet.state.plans["t"]).hold)
+    assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=10)
+    for _ in range(CONFIRMATION_TIMEOUT_MS // 10_000):
+        fleet.send_heartbeats(10_000)
+    assert fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=2) is is_decided
+
+
+def test_cancelled_items_do_not_complete_a_test():
+    fleet = MixedFleet({"bad": STRONGER})
+    fleet.apply(replace(SPRT, sprt=OneSidedSprt(0, 2_000)))
+    assert fleet.run_until(fleet.count_games)
+    fleet.apply(*(CancelWork(name) for name in fleet.state.index.gauntlet_work["t"]))
+    assert fleet.finish_test(None) == ("abandoned", "")
+
+
+def test_a_test_continues_after_the_games_of_its_verdict_are_voided():
+    fleet = MixedFleet({"bad": ALWAYS_LOSES})
+    assert fleet.finish_test() == ("completed", "base")
+    fleet.run_policies()
+    fleet.behaviors["bad"] = STRONGER
+    fleet.apply(VoidNodeMatches("bad", "faulty memory"))
+    fleet.run_policies()
+    assert (fleet.state.plans["t"].status, fleet.state.plans["t"].winner) == ("running", "")
+    assert fleet.finish_test(None) == ("completed", "patch")
+
+
+def test_a_rejected_model_is_tested_again_but_a_promotion_only_raises_an_alert():
+    fleet = MixedFleet({"bad": ALWAYS_LOSES})
+    assert fleet.finish_gate() == "rejected"
+    fleet.behaviors["bad"] = STRONGER
+    fleet.apply(VoidNodeMatches("bad", "faulty memory"))
+    assert fleet.run_until(lambda: queries.champion_digest(fleet.state, KEY) == CANDIDATE)
+    assert "withdrawn_verdicts" not in fleet.get_alerts()
+    fleet.apply(VoidNodeMatches("bad", "faulty memory again"))
+    assert fleet.run_until(lambda: "withdrawn_verdicts" in fleet.get_alerts(), rounds=3)
+    assert queries.champion_digest(fleet.state, KEY) == CANDIDATE
+
+
+@pytest.mark.parametrize("book_size", [1, 21, 100])
+def test_a_deterministic_test_plays_each_opening_once_and_ends_undecided(book_size):
+    book = {"book_size": book_size, "deterministic": 1}
+    fleet = MixedFleet({"bad": play_games((1, 0, 0), crashes_a=-1, **book), "good": play_games((1, 1, 1), **book)})
+    if book_size < 100:
+        fleet.behaviors["bad"] = fleet.behaviors["good"]
+    assert fleet.finish_test(replace(SPRT, sprt=OneSidedSprt(0, 2_000))) == ("completed", "")
+    positions = []
+    for match in fleet.state.matches.values():
+        if not match.voided:
+            positions += range(match.openings.start, match.openings.stop)
+    assert len(positions) == len(set(positions)) == fleet.count_games() // 2
+    assert sorted(positions) == list(range(book_size))
+    assert len({item.spec.params["opening_seed"] for item in fleet.state.work.values()}) == 1
+
+
+def test_a_test_with_random_games_goes_beyond_its_book():
+    fleet = MixedFleet({"bad": play_games((1, 2, 3), book_size=3, deterministic=0)})
+    assert fleet.finish_test() == ("completed", "patch")
+
+
+def test_a_gate_that_exhausts_its_book_is_not_resumed():
+    fleet = MixedFleet({"bad": play_games((0, 0, 1), book_size=10, deterministic=1)})
+    assert fleet.finish_gate() == "inconclusive"
+    assert run_gauntlets(fleet.state) == []
+    assert queries.champion_digest(fleet.state, KEY) == CHAMPION
+    assert "exhausted_books" in fleet.get_alerts()
