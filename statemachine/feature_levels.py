@@ -217,6 +217,8 @@ OPENING_SEEDS = 5
 NODE_REVIEWS = 5
 #: Voiding games withdraws a verdict that they supported.
 VERDICT_WITHDRAWAL = 5
+#: An abandoned plan stores a long error, and a gating match can end undecided before its minimum number of games.
+UNPLAYABLE_TESTS = 5
 #: A match plan or gauntlet keeps the template, code version and parameters with which it started.
 TEST_CONDITIONS = 5
 #: A search can tune the options of a player against a fixed base.

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import MATCH_PLANS, NODE_REVIEWS, PLAN_OPTIONS, TEST_CONDITIONS
+from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS, TEST_CONDITIONS, UNPLAYABLE_TESTS
 from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Scope, Short, Text, Value
 
 #: The largest magnitude of an SPRT bound in normalized Elo.
@@ -127,7 +127,7 @@ class ForfeitMatch(BaseCommand, frozen=True, tag="plan.forfeit"):
 class AbandonPlan(BaseCommand, frozen=True, tag="plan.abandon"):
     """End a plan without a winner, with an error that may have several lines, such as the end of a build log."""
 
-    required_level = NODE_REVIEWS
+    required_level = UNPLAYABLE_TESTS
     required_scope = Scope.ADMIN
     feature = None
 

@@ -18,7 +18,7 @@ from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
-from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, NODE_REVIEWS, REPEATABLE_GATING
+from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING, UNPLAYABLE_TESTS
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
@@ -111,7 +111,7 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
                 f"(games in the evidence: {cmd.evidence.games}, recorded: {games}); compute the verdict again",
             )
         # A match whose opening book is exhausted cannot reach its minimum.
-        may_end_early = verdict is GauntletStatus.INCONCLUSIVE and txn.cluster.supports(NODE_REVIEWS)
+        may_end_early = verdict is GauntletStatus.INCONCLUSIVE and txn.cluster.supports(UNPLAYABLE_TESTS)
         if games < gauntlet.spec.floor_games and not may_end_early:
             raise Refused(
                 Code.EVIDENCE,

@@ -50,7 +50,7 @@ from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
 from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_results, list_playable_matches
 from statemachine.evaluation.verdicts import compute_ab_test_verdict
-from statemachine.feature_levels import NODE_REVIEWS
+from statemachine.feature_levels import UNPLAYABLE_TESTS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -175,7 +175,7 @@ def _explain_if_ab_test_cannot_be_played(
 
 
 def _abandon_plan(state: State, name: str, reason: str) -> Command:
-    if state.cluster.supports(NODE_REVIEWS):
+    if state.cluster.supports(UNPLAYABLE_TESTS):
         return AbandonPlan(name, reason)
     return EndPlan(name, PlanStatus.ABANDONED, reason[:MAX_REASON])
 

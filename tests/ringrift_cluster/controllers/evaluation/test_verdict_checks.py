@@ -205,8 +205,8 @@ def test_a_verdict_waits_for_a_busy_node_only_for_a_while_unless_players_crash(c
     fleet.apply(DrainPeer("bad", drain=False), SPRT)
     assert fleet.run_until(lambda: get_review(fleet.state.plans["t"]).hold)
     assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=10)
-    for _ in range(CONFIRMATION_TIMEOUT_MS // 10_000):
-        fleet.send_heartbeats(10_000)
+    for _ in range(CONFIRMATION_TIMEOUT_MS // 2_000):
+        fleet.send_heartbeats(2_000)
     assert fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=2) is is_decided
 
 
