@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import islice, pairwise
 
+from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names, get_review, get_test_name, is_test_running
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.query_results import Alarm
+from statemachine.schema.champions import PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
-from statemachine.schema.models import ModelStatus
 from statemachine.state import State
 from statemachine.tallies import sum_node_results, total_games
 from statemachine.types import AB_TEST_FORMATS, HoldKind
@@ -188,4 +189,10 @@ def _has_changed_champion(state: State, gauntlet: Gauntlet) -> bool:
     model = state.models[gauntlet.spec.candidate]
     if gauntlet.status is GauntletStatus.ACCEPTED:
         return find_gauntlet_that_promoted_model(state, model) is gauntlet
-    return model.status is ModelStatus.FORMER and model.promoted_at_ms <= gauntlet.started_at_ms
+    return any(
+        period.model == model.digest
+        and period.started_at_ms <= gauntlet.started_at_ms
+        and next_period.cause is PeriodCause.ROLLBACK
+        and next_period.started_at_ms >= gauntlet.finished_at_ms
+        for next_period, period in pairwise(iter_stored_periods_newest_first(state, gauntlet.spec.config))
+    )

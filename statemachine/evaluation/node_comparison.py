@@ -40,6 +40,9 @@ TWO_NODE_SUSPICION_EVIDENCE = 2.0
 MIN_GROUPS = 8
 #: A node's fault rate must exceed that of the others by this much. A brief overload must not cost a node all its games.
 MIN_EXCESS_FAULT_RATE = 0.005
+#: The smallest factor by which a binomial log-likelihood ratio is scaled. It allows for both games of a pair having the
+#: same fault. Without this limit, every game without a fault on other nodes would weaken the evidence against a node.
+MIN_EVIDENCE_SCALE = 0.5
 
 #: Returns the verdict that a test would reach with only these results, or "" if it would be undecided.
 Decider = Callable[[NodeResults], str]
@@ -77,7 +80,7 @@ def measure_evidence_of_different_means(first: Sequence[int], second: Sequence[i
         divergence += sum(bins) * _compute_binary_divergence(mean, pooled_mean)
         # The pooled variance is too small for a few games that include a rare result.
         variance = max(variance, own_variance)
-    return divergence * pooled_mean * (1 - pooled_mean) / variance
+    return divergence * max(pooled_mean * (1 - pooled_mean) / variance, MIN_EVIDENCE_SCALE)
 
 
 def _compute_mean_and_variance(bins: Sequence[int]) -> tuple[float, float]:

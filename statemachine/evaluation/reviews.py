@@ -18,7 +18,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.plans import Plan
 from statemachine.schema.reviews import FailingNode, Review, VerdictHold
 from statemachine.state import State, Txn
-from statemachine.tallies import NodeResults
+from statemachine.tallies import NodeResults, sum_node_results
 from statemachine.transitions import handles
 from statemachine.types import AB_TEST_FORMATS
 
@@ -86,10 +86,12 @@ def get_results_by_node(state: State, test: TwoPlayerTest) -> dict[str, NodeResu
     Games that were reported without a node are listed under the empty name.
     """
     opponent = test.spec.players[1] if isinstance(test, Plan) else test.spec.opponent
-    by_node = {}
+    by_node: dict[str, NodeResults] = {}
     for (node, a, b), results in state.index.test_results_by_node.get(get_test_name(test), {}).items():
         if opponent in (a, b):
-            by_node[node] = results if b == opponent else results.swap_players()
+            own_side = results if b == opponent else results.swap_players()
+            # A gating match counts the candidate's games under any search settings, which are part of a player's name.
+            by_node[node] = sum_node_results((by_node[node], own_side)) if node in by_node else own_side
     return by_node
 
 

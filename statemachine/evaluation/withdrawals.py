@@ -42,7 +42,7 @@ def keep_or_withdraw_verdict(txn: Txn, cmd: RecheckVerdict) -> bool:
     review = reviews.get_review(test)
     if not review.needs_recheck:
         return False
-    games = sum(total_games(results.tally) for results in reviews.get_results_by_node(txn.state, test).values())
+    games = _count_games_of_verdict(txn, test)
     if games != cmd.games:
         raise Refused(
             Code.EVIDENCE,
@@ -62,6 +62,13 @@ def keep_or_withdraw_verdict(txn: Txn, cmd: RecheckVerdict) -> bool:
         _reopen_gauntlet(txn, test)
     txn.emit("VerdictWithdrawn", cmd.test, config=test.spec.config, verdict=test.status, games=str(games))
     return True
+
+
+def _count_games_of_verdict(txn: Txn, test: reviews.TwoPlayerTest) -> int:
+    """Count the games on which the leader bases a verdict. A gauntlet's totals keep games voided at feature level 1."""
+    if isinstance(test, Gauntlet):
+        return total_games(test.tally)
+    return sum(total_games(results.tally) for results in reviews.get_results_by_node(txn.state, test).values())
 
 
 def _can_gauntlet_continue(txn: Txn, gauntlet: Gauntlet) -> bool:

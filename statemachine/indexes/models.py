@@ -39,8 +39,8 @@ class ModelIndexes:
         #: The cached result of `elo.get_config_match_results` for each game config. A write to any underlying
         #: row invalidates it.
         self.rated: dict[str, ConfigResults] = {}
-        #: The running and inconclusive gauntlets of each config, in the order in which they started.
-        self.open_tests: dict[str, dict[str, None]] = {}
+        #: The running and inconclusive gauntlets of each config, with their sequence numbers, in that order.
+        self.open_tests: dict[str, dict[str, int]] = {}
         #: All gauntlets of each candidate model.
         self.tests: dict[str, dict[str, None]] = {}
         #: The finished gauntlets whose verdicts must be checked again, because games were voided.
@@ -112,6 +112,12 @@ class ModelIndexes:
             self.gauntlets_to_recheck.discard(key)
         was_open = old is not None and old.status in _OPEN_TEST
         is_open = new.status in _OPEN_TEST
-        if was_open != is_open:
-            add_or_remove_group_member(self.open_tests, config, key, 1 if is_open else -1)
+        if is_open and not was_open:
+            # A gauntlet whose verdict is withdrawn must regain its position, which it also has after a snapshot.
+            open_tests = {**self.open_tests.get(config, {}), key: new.seq}
+            self.open_tests[config] = dict(sorted(open_tests.items(), key=lambda entry: entry[1]))
+        elif was_open and not is_open:
+            del self.open_tests[config][key]
+            if not self.open_tests[config]:
+                del self.open_tests[config]
         return False

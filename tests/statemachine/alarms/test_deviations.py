@@ -101,6 +101,28 @@ def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_take
     assert standing.matches == 161
 
 
+@pytest.mark.parametrize("third_node_pairs", [0, 1])
+def test_voiding_is_not_advised_until_a_third_node_shows_which_of_two_nodes_is_wrong(third_node_pairs):
+    cluster = given(match(1, "good", 70, 30), match(2, "bad", 50, 950))
+    if third_node_pairs:
+        cluster.apply_steps(match(3, "third", third_node_pairs, 0))
+    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    assert {"good", "bad"} <= set(words_in(alarm.sentence))
+    assert "matches void" not in alarm.sentence
+
+    cluster.apply_steps(match(4, "third", 70, 30))
+    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    assert "matches void --node bad" in alarm.sentence
+    assert "good" not in words_in(alarm.sentence)
+
+
+def test_a_node_with_few_games_is_not_compared():
+    cluster = given(match(1, "odd", 0, 40), *(match(number, f"node{number}", 4, 0) for number in range(2, 30)))
+    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    assert alarm.count == 1
+    assert "matches void --node odd" in alarm.sentence
+
+
 def test_only_the_matches_of_one_node_in_a_period_are_voided():
     cluster = given(match(1, "a", 3, 1))
     cluster.advance_time(10_000)
