@@ -66,6 +66,7 @@ nav:
       - training/tournaments.md
       - training/ab-tests.md
       - training/test-conditions.md
+      - training/engine-tuning.md
       - training/engine-tests.md
       - training/embedded-networks.md
       - training/searches.md

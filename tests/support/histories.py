@@ -95,6 +95,7 @@ from statemachine.commands.searches import (
     BeginGeneration,
     ConfirmSearch,
     EndSearch,
+    StartOptionSearch,
     StartSearch,
     StartSearch2,
     TellCandidate,
@@ -109,7 +110,13 @@ from statemachine.commands.tokens import (
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import build_evaluation_item_name
-from statemachine.feature_levels import NODE_REVIEWS, SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
+from statemachine.feature_levels import (
+    NODE_REVIEWS,
+    OPTION_SEARCHES,
+    SPEED_MEASUREMENT,
+    SUPPORTED_FEATURE_LEVEL,
+    TEST_CONDITIONS,
+)
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
@@ -480,6 +487,13 @@ def _searches(state: State, rng: random.Random) -> Iterator[Command]:
         yield BeginGeneration(f"{name}b", 1, (("0.5",),), "state")
         yield TellCandidate(f"{name}b", 1, 0, "1")
         yield ConfirmSearch(f"{name}b", ("2", "3"))
+    if state.cluster.supports(OPTION_SEARCHES):
+        tuning, match = f"{name}c", add_work("w", "search")
+        yield StartOptionSearch(tuning, (Dimension("p0", "0", "1"),), match, "score", names=("Margin[0]",))
+        yield BeginGeneration(tuning, 1, (("0.5",),), "state")
+        yield TellCandidate(tuning, 1, 0, "1")
+        if name == "search0":
+            yield EndSearch(tuning, "failed", "test")
     if row is None:
         yield StartSearch(name, (Dimension("x", "0", "1"),), add_work("w", "search"), "loss", patience=3)
         return

@@ -79,9 +79,7 @@ def build_option_search(
         confirmations=confirmations,
         base=player_options.strip_player_options(base),
         base_options=base_options,
-        openings_per_match=count_openings_of_job(
-            match.params["groups"], match.params["games"], games_per_group(config)
-        ),
+        openings_per_match=count_openings_of_job(match.params, games_per_group(config)),
     )
 
 

@@ -11,7 +11,11 @@ from msgspec.structs import replace
 
 from executors.engines.player_options import encode_options_as_json
 from executors.jobs.templates import FIRST_OPENING, OPENING_SEED, derive_seed_from_id
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.failed_evaluations import (
+    find_blamed_side,
+    get_full_error,
+    select_failures_of_match,
+)
 from statemachine.commands.searches import StartOptionSearch
 from statemachine.commands.work import AddWork
 from statemachine.schema.searches import Search
@@ -40,12 +44,12 @@ def build_candidate_match(
 
 def describe_player_that_cannot_play(state: State, item_names: Iterable[str]) -> str:
     """Return the error of the first of these matches that has failed permanently because of a player, or ""."""
-    for name in item_names:
-        item = state.work.get(name)
-        if item is None or item.status is not WorkStatus.FAILED:
-            continue
-        for side, player in (("a", "a candidate"), ("b", "the base")):
-            _, _, error = item.reason.partition(CANNOT_PLAY.format(side))
-            if error:
-                return f"{player} cannot play in {name}: {error}"
+    items = (state.work[name] for name in item_names if name in state.work)
+    failed_items = [item for item in items if item.status is WorkStatus.FAILED]
+    # The failures of one node say nothing about a player while other nodes have not tried it.
+    for item in select_failures_of_match(state, failed_items):
+        if blame := find_blamed_side(get_full_error(state, item)):
+            side, error = blame
+            player = "a candidate" if side == "a" else "the base"
+            return f"{player} cannot play in {item.work}: {error}"
     return ""
