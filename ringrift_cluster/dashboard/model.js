@@ -10,6 +10,7 @@ import { modelButton } from "./download.js";
 import { abTestLink, describeAbTest } from "./experiments.js";
 import { describeMatch, gatingLink } from "./gauntlets.js";
 import { hasScope, readCached, toLocalTime } from "./polling.js";
+import { describeFaults, verdictLabel } from "./reviews.js";
 import { capitalize, formatBytes, formatDuration, formatEloDifference, formatList, formatRating, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 
 const MAX_ANCESTORS = 5;
@@ -104,15 +105,15 @@ const matchTable = (opponents, names) => table(["Opponent", "Won–drawn–lost"
   [intervalBar(result), h("span", { class: "dim" }, formatEloDifference(result))],
 ]));
 
-function testsSection(model, { gauntlets, readings, names }, abTests) {
+function testsSection(model, { gauntlets, readings, names, reviews }, abTests) {
   const gatingMatches = gauntlets.filter(({ spec }) => spec.candidate === model.digest);
   const modelAbTests = abTests.filter((abTest) => [abTest.a, abTest.b].some((player) => player.startsWith(model.digest)));
   if (!gatingMatches.length && !modelAbTests.length) return null;
   return h("section", { id: "trials" }, h("h2", null, "Gating matches and A/B tests"), h("ul", { class: "running-tests" },
-    gatingMatches.map((match) => h("li", { key: match.spec.gauntlet }, h("p", null, gatingLink(match, names), " ", h("span", { class: `verdict ${match.status}` }, match.status)),
-      sprtBar(readings[match.spec.gauntlet]), h("p", { class: "dim" }, describeMatch(match, readings[match.spec.gauntlet])))),
-    modelAbTests.map((abTest) => h("li", { key: abTest.test_id }, h("p", null, abTestLink(abTest), " ", h("span", { class: `verdict ${abTest.status}` }, abTest.status)),
-      abTest.games > 0 && intervalBar(abTest), h("p", { class: "dim" }, describeAbTest(abTest))))));
+    gatingMatches.map((match) => h("li", { key: match.spec.gauntlet }, h("p", null, gatingLink(match, names), " ", verdictLabel(match)),
+      sprtBar(readings[match.spec.gauntlet]), h("p", { class: "dim" }, join([describeMatch(match, readings[match.spec.gauntlet]), describeFaults(reviews?.[match.spec.gauntlet].faults)])))),
+    modelAbTests.map((abTest) => h("li", { key: abTest.test_id }, h("p", null, abTestLink(abTest), " ", verdictLabel(abTest)),
+      abTest.games > 0 && intervalBar(abTest), h("p", { class: "dim" }, join([describeAbTest(abTest), describeFaults(abTest.review?.faults)]))))));
 }
 
 export const model = {

@@ -9,40 +9,47 @@ import { artifactButton } from "./download.js";
 import { abTestTitle } from "./experiments.js";
 import { gatingTitle, score } from "./gauntlets.js";
 import { hasScope, readCached, toLocalTime } from "./polling.js";
+import { describeBook, faultCounts, firstLine, nodesSection, reviewNotes, verdictLabel } from "./reviews.js";
 import { UNBOUNDED_ELO, formatBytes, formatEloDifference, formatTime, intervalLabel, join, number, pluralize, shortenDigests, signed } from "./text.js";
 import { ALL, ago, chartWidth, configNames, definitionList, filterBar, link, scrollable, selectFilter } from "./widgets.js";
 
 const TESTS_PER_PAGE = 20;
 const WORK_ITEMS_PER_PAGE = 20;
 const GAME_KINDS = ["games", "records"];
+// During an upgrade, a response can come from a node that sends no reviews.
+const EMPTY_REVIEW = { reason: "", notes: [], nodes: [] };
 
 const formatScore = (counts) => counts.map(number).join("–");
 const formatLlr = ({ llr, lower, upper }) => `${signed(llr, 2)} (${signed(lower, 2)}, ${signed(upper, 2)})`;
-const verdict = (status) => h("span", { class: `verdict ${status}` }, status);
 
 /** Return the fields that the views show for a gating match, in the form that they share with an A/B test. */
-const fromGatingMatch = (match, { readings, names, conditions }) => ({
+const fromGatingMatch = (match, { readings, names, conditions, reviews }) => ({
   ...readings[match.spec.gauntlet], id: match.spec.gauntlet, kind: "gating", title: gatingTitle(match, names), config: match.spec.config, status: match.status,
-  counts: score(match.tally), maxGames: match.spec.cap_games, sprt: readings[match.spec.gauntlet], description: match.evidence?.note,
+  counts: score(match.tally), maxGames: match.spec.cap_games, sprt: readings[match.spec.gauntlet], review: reviews?.[match.spec.gauntlet] ?? EMPTY_REVIEW,
+  description: firstLine(reviews?.[match.spec.gauntlet].reason ?? match.evidence?.note),
   players: [match.spec.candidate, match.spec.opponent], names, startedMs: match.started_at_ms, finishedMs: match.finished_at_ms, conditions: conditions?.[match.spec.gauntlet],
 });
 
 const fromAbTest = (abTest) => ({
   ...abTest, id: abTest.test_id, kind: "abtest", title: abTestTitle(abTest), counts: [abTest.wins_a, abTest.draws, abTest.wins_b], maxGames: abTest.target_games,
-  players: [abTest.a, abTest.b], startedMs: abTest.started_at_ms, finishedMs: abTest.finished_at_ms,
+  players: [abTest.a, abTest.b], startedMs: abTest.started_at_ms, finishedMs: abTest.finished_at_ms, review: abTest.review ?? EMPTY_REVIEW,
 });
 
 const gameCount = (test) => test.counts.reduce((sum, count) => sum + count, 0);
+
+const listedOutcome = (test) => test.status !== "running" && (test.verdict ?? test.description);
 
 /** Render one page of tests. `cursor` is the parameter that selects the page. */
 function testList(id, title, rows, next, cursor, params) {
   const pageLink = (text, after) => h("a", { class: "button", href: withParams("#tests", { ...params, [cursor]: after }) }, text);
   return h("section", { id, class: "part" }, h("h2", null, title),
-    rows.length ? scrollable(`Table of ${title}`, table(["Test", "Status", "LLR (bounds)", "Won–drawn–lost", "Elo difference", "Started"], rows.map((test) => [
+    rows.length ? scrollable(`Table of ${title}`, table(["Test", "Status", "LLR (bounds)", "Won–drawn–lost", "Elo difference", "Crashes", "Time losses", "Started"], rows.map((test) => [
       [h("a", { href: `#${test.kind}/${encodeURIComponent(test.id)}` }, test.title), h("span", { class: "dim" }, join([test.config, test.kind === "abtest" && test.description]))],
-      verdict(test.status), test.sprt ? [sprtBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : "fixed length",
-      formatScore(test.counts), gameCount(test) ? formatEloDifference(test) : "–", ago(test.startedMs),
-    ]), [5])) : h("p", { class: "empty" }, "No tests match."),
+      [verdictLabel(test), [listedOutcome(test), ...test.review.notes].filter(Boolean).map((note) => h("span", { class: "dim" }, note))],
+      test.sprt ? [sprtBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : "fixed length",
+      formatScore(test.counts), gameCount(test) ? formatEloDifference(test) : "–",
+      faultCounts(test.review.faults, "crashes"), faultCounts(test.review.faults, "time_losses"), ago(test.startedMs),
+    ]), [5, 6, 7])) : h("p", { class: "empty" }, "No tests match."),
     (params[cursor] || next) && h("p", { class: "pager" }, params[cursor] && pageLink("Newest", ""), next && pageLink("Older", next)));
 }
 
@@ -56,7 +63,7 @@ export const tests = {
   },
   draw: (_, { gating, abTests }, params) => [
     h("h1", null, "Gating matches and A/B tests"),
-    h("p", { class: "dim" }, "A sequential probability ratio test (SPRT) stops when its log-likelihood ratio (LLR) reaches a bound. Results are those of the first player."),
+    h("p", { class: "dim" }, "A sequential probability ratio test (SPRT) stops when its log-likelihood ratio (LLR) reaches a bound. Results are those of the first player. Crashes and time losses are given for the first player, then for the opponent."),
     filterBar(selectFilter("Config", "config", params, [ALL, ...configNames()]), selectFilter("Status", "status", params, [ALL, "running"])),
     testList("ab-tests", "A/B tests", abTests.tests.map(fromAbTest), abTests.next, "ab_after", params),
     testList("gating-matches", "Gating matches", gating.gauntlets.map((match) => fromGatingMatch(match, gating)), gating.next, "gating_after", params),
@@ -110,13 +117,17 @@ const describeHypotheses = ({ elo0, elo1, normalized, method, exact }) =>
 function drawTest(_, { test, history, files }, params) {
   const canCancel = test.status === "running" && hasScope(test.kind === "gating" ? "admin" : "submit");
   return [
-    h("header", { class: "view-header" }, h("h1", null, `${test.config} ${test.title}: `, verdict(test.status)),
+    h("header", { class: "view-header" }, h("h1", null, `${test.config} ${test.title}: `, verdictLabel(test)),
       canCancel && h("a", { class: "button", href: `#cancel-test/${test.kind}/${encodeURIComponent(test.id)}` }, "Cancel …")),
     h("p", { class: "lead" }, join([test.description, test.verdict])),
+    reviewNotes(test.review),
     h("div", { class: "two", id: "test-facts" },
       definitionList([
         ["Games", `${number(gameCount(test))} of ${test.sprt ? "at most " : ""}${number(test.maxGames)}`],
         ["Won–drawn–lost", formatScore(test.counts)],
+        ["Crashes (first player / opponent)", faultCounts(test.review.faults, "crashes")],
+        ["Time losses (first player / opponent)", faultCounts(test.review.faults, "time_losses")],
+        ["Voided games", test.review.voided_games && number(test.review.voided_games)],
         ["Elo difference", gameCount(test) && formatEloDifference(test)],
         ["LLR (bounds)", history.sprt && formatLlr(history.sprt)],
         ["Hypotheses", history.sprt && describeHypotheses(history.sprt)],
@@ -124,11 +135,14 @@ function drawTest(_, { test, history, files }, params) {
       definitionList([
         ["First player", playerLink(test.players[0], test.names)],
         ["Opponent", playerLink(test.players[1], test.names)],
+        ["Book", test.review.book && describeBook(test.review.book)],
         ["Started", formatTime(toLocalTime(test.startedMs))],
         ["Finished", test.finishedMs && formatTime(toLocalTime(test.finishedMs))],
+        ["Verdict withdrawn", test.review.withdrawn_at_ms && formatTime(toLocalTime(test.review.withdrawn_at_ms))],
         [test.kind === "gating" ? "Gating match" : "A/B test", test.id],
       ])),
     historyCharts(history, test),
+    nodesSection(test.review),
     conditionsSection(test.conditions, "h2"),
     h("div", { class: "two part" }, pairsSection(history.pairs), gamesSection(test, files, params)),
   ];

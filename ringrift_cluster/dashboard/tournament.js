@@ -18,6 +18,8 @@ function matchItem(match, playerName) {
   return h("li", { class: match.status, title: match.note || null }, side(match.a, match.points_a), side(match.b, match.points_b));
 }
 
+const describePlayerFaults = ({ crashes, time_losses: timeLosses }) => Number.isInteger(crashes) && `crashes: ${number(crashes)}, time losses: ${number(timeLosses)}`;
+
 export const tournamentTitle = ({ config, format, description }) => `${config} ${format}${description ? `: ${description}` : " tournament"}`;
 
 export async function tournamentDialog(id, actionForm) {
@@ -31,7 +33,7 @@ export async function tournamentDialog(id, actionForm) {
       h("table", null,
         h("thead", null, h("tr", null, ["Rank", "Player", "Points", "Won–drawn–lost", "Elo (95 % CI)"].map((title, n) => h("th", { scope: "col", class: n > 1 ? "number" : null }, title)))),
         h("tbody", null, tournament.standings.map((standing) => h("tr", null,
-          h("td", null, standing.place), h("td", null, playerName(standing.player), standing.note && h("span", { class: "dim" }, standing.note)),
+          h("td", null, standing.place), h("td", null, playerName(standing.player), h("span", { class: "dim" }, join([standing.note, describePlayerFaults(standing)]))),
           h("td", { class: "number" }, standing.points), h("td", { class: "number" }, `${standing.won}–${standing.drawn}–${standing.lost}`),
           h("td", { class: "number" }, standing.elo === null ? "" : `${signed(standing.elo)} ± ${number(standing.elo_error)}`))))),
       groupByRound(tournament.matches).map(([section, columns]) => [

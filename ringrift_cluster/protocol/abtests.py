@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from ringrift_cluster.protocol.base import Scalar, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
+from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
 from statemachine.types import GauntletId, Short, Text
 
@@ -48,9 +49,9 @@ class NewAbTest(NewPlan, frozen=True, kw_only=True):
 class AbTest(Struct, frozen=True):
     """The status of an A/B test. `elo` is the estimated Elo advantage of `a` over `b`.
 
-    `elo_low` and `elo_high` bound the confidence interval at the level `confidence`. `winner` is empty until one player
-    is shown to be stronger. In a one-sided SPRT, `winner` is the player to keep: `a` if H1 is accepted, and `b` if H0
-    is accepted.
+    `elo_low` and `elo_high` bound the confidence interval at the level `confidence`. `winner` is empty unless the test
+    is completed and has shown one player to be stronger. In a one-sided SPRT, `winner` is the player to keep: `a` if H1
+    is accepted, and `b` if H0 is accepted.
     """
 
     test_id: str
@@ -92,10 +93,12 @@ class AbTest(Struct, frozen=True):
     started_at_ms: int = 0
     finished_at_ms: int = 0
     #: The totals of the other counts that the evaluation program reported, such as crashes, over the work items that
-    #: are still retained. Only the status of a single test has them.
+    #: are still retained. Only the status of a single test has them. `review` has the lasting totals of crashes.
     counts: dict[str, int] = {}
     #: The conditions of all games. Null if the test started below feature level 5, and follows the current settings.
     conditions: PlayingConditions | None = None
+    #: The crashes, time losses, nodes and opening book behind the result.
+    review: VerdictReview | None = None
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter, PlanReason
 from ringrift_cluster.protocol.models import ModelName
+from ringrift_cluster.protocol.reviews import VerdictReview
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.types import GauntletId, Id
 
@@ -91,3 +92,5 @@ class GauntletList(Struct, frozen=True):
     names: dict[str, str] = {}
     #: The conditions of each gauntlet, by gauntlet ID. Null if the gauntlet started below feature level 5.
     conditions: dict[str, PlayingConditions | None] = {}
+    #: The crashes, time losses, nodes and opening book of each gauntlet, by gauntlet ID.
+    reviews: dict[str, VerdictReview] = {}

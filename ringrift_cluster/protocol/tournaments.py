@@ -86,6 +86,10 @@ class Place(Struct, frozen=True):
     elo_error: float | None
     #: Why the player is out of the tournament.
     note: str
+    #: Number of games in which the player crashed. Null if the evaluation program has not reported it.
+    crashes: int | None = None
+    #: Number of games that the player lost on time. Null if the evaluation program has not reported it.
+    time_losses: int | None = None
 
 
 class Tournament(Struct, frozen=True):

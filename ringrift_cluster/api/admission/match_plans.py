@@ -15,16 +15,19 @@ from ringrift_cluster.api.admission.conditions import build_condition_overrides,
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
+from ringrift_cluster.api.review_views import build_verdict_review, sum_faults_by_player
 from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.reviews import VerdictReview
 from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2, StartPlan3
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.matches import Faults
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
@@ -44,6 +47,10 @@ class MatchPlanDisplayData(Struct, frozen=True):
     names: dict[str, str]
     running_jobs: int
     conditions: PlayingConditions | None
+    #: The review of an A/B test, which is empty for a tournament.
+    review: VerdictReview
+    #: The crashes and time losses of each player of a tournament, as player a.
+    faults_by_player: dict[str, Faults]
 
 
 async def start_tournament_or_abtest(
@@ -148,7 +155,13 @@ def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlan
         )
         results = dict(get_plan_results(state, plan.spec.plan))
         conditions = build_conditions_view(state, plan)
-        plan_rows.append(MatchPlanDisplayData(plan, results, names, running_jobs, conditions))
+        review, faults_by_player = VerdictReview(), {}
+        if is_ab_test(plan):
+            a, b = plan.spec.players
+            review = build_verdict_review(state, plan, names[a], names[b])
+        else:
+            faults_by_player = sum_faults_by_player(state, plan)
+        plan_rows.append(MatchPlanDisplayData(plan, results, names, running_jobs, conditions, review, faults_by_player))
     return plan_rows
 
 

@@ -49,7 +49,8 @@ from statemachine.evaluation.abtests import (
     build_sprt_for_plan,
     estimate_elo_difference,
 )
-from statemachine.evaluation.meetings import PlanScoreboard
+from statemachine.evaluation.match_details import BOOK_SIZE, DETERMINISTIC, find_book_of_test
+from statemachine.evaluation.meetings import MatchState, PlanScoreboard
 from statemachine.evaluation.progress import TEST, compute_plan_state
 from statemachine.schema.matches import Match
 from statemachine.schema.plans import Plan, PlanStatus
@@ -114,6 +115,20 @@ def _format_abtest_outcome_message(plan: Plan, winner: str, names: dict[str, str
     return f"H0 accepted: {names[a]} is less than {test.elo1:+g} {unit} relative to {names[b]}"
 
 
+def _summarize_abtest_result(plan_rows: MatchPlanDisplayData, meeting: MatchState) -> str:
+    """Summarize a test in one line. Only the recorded decision is a verdict, whatever the current games suggest."""
+    plan, review = plan_rows.plan, plan_rows.review
+    reason, _, _ = review.reason.partition("\n")
+    if plan.status is not PlanStatus.COMPLETED:
+        return reason or (f"no verdict after {meeting.games} games" if meeting.over else meeting.note)
+    parts = [_format_abtest_outcome_message(plan, plan.winner, plan_rows.names) if plan.winner else ""]
+    is_supported = meeting.over and meeting.winner == plan.winner
+    parts.append(reason or (meeting.note if is_supported else ""))
+    if plan.winner and not is_supported and review.voided_games and not review.needs_recheck:
+        parts.append("this decision used games that were voided later")
+    return "; ".join(filter(None, parts))
+
+
 def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
     record = PlanScoreboard(plan, plan_rows.results)
@@ -123,16 +138,14 @@ def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
     test, sample = build_sprt_for_plan(plan), build_first_player_score_sample(record, TEST)
     elo_difference = estimate_elo_difference(sample, error_rate)
     won, drawn, lost = record.count_wins_draws_losses(TEST, a, b)
-    winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
-    winner_message = _format_abtest_outcome_message(plan, winner, names) if winner else ""
     return AbTest(
         test_id=spec.plan,
         config=spec.config,
         status=plan.status,
         a=a,
         b=b,
-        winner=winner,
-        verdict="; ".join(filter(None, (winner_message, plan.reason or meeting.note))),
+        winner=plan.winner if plan.status is PlanStatus.COMPLETED else "",
+        verdict=_summarize_abtest_result(plan_rows, meeting),
         games=meeting.games,
         target_games=spec.games,
         fixed=spec.format is Format.FIXED,
@@ -152,6 +165,7 @@ def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
         started_at_ms=plan.started_at_ms,
         finished_at_ms=plan.finished_at_ms,
         conditions=plan_rows.conditions,
+        review=plan_rows.review,
     )
 
 
@@ -171,11 +185,14 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
 
 
 def _sum_evaluation_counters_except_score(state: State, test: str) -> dict[str, int]:
-    """Sum the counts of a test's completed evaluations, except for those that describe the score."""
+    """Sum the counts of a test's completed evaluations, except for those that describe the score or the book."""
     totals: Counter[str] = Counter()
     for item in list_evaluations_of_match(state, f"{test}/{TEST}"):
         totals.update(item.counts if item.status is WorkStatus.COMPLETED else {})
-    return {name: totals[name] for name in sorted(totals.keys() - {"games", "groups", "wins", "draws", "losses"})}
+    names = totals.keys() - {"games", "groups", "wins", "draws", "losses"}
+    if find_book_of_test(state, test) is not None:
+        names -= {BOOK_SIZE, DETERMINISTIC}
+    return {name: totals[name] for name in sorted(names)}
 
 
 @router.get("/abtest/history", dependencies=[READ])

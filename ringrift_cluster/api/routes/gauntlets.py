@@ -14,6 +14,7 @@ from ringrift_cluster.api.admission.players import PlayerNameResolver, build_mod
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state, validate_status_filter
+from ringrift_cluster.api.review_views import build_verdict_review
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.sprt_views import (
     build_sprt_status,
@@ -140,7 +141,11 @@ def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> Gauntle
     }
     readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     conditions = {gauntlet.spec.gauntlet: build_conditions_view(state, gauntlet) for gauntlet in gauntlets}
-    return GauntletList(gauntlets, after, readings, build_model_display_names(state, models, None), conditions)
+    reviews = {
+        gauntlet.spec.gauntlet: build_verdict_review(state, gauntlet, "the candidate", "the opponent")
+        for gauntlet in gauntlets
+    }
+    return GauntletList(gauntlets, after, readings, build_model_display_names(state, models, None), conditions, reviews)
 
 
 def _find_gauntlet(state: State, name: str) -> Gauntlet:

@@ -44,6 +44,7 @@ from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import UNANCHORED_ELO
 from statemachine.evaluation.meetings import NOBODY, MatchState, Results, StandingsRow
 from statemachine.evaluation.progress import compute_plan_state
+from statemachine.schema.matches import Faults
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
@@ -103,15 +104,23 @@ def _build_tournament_view(plan_rows: MatchPlanDisplayData, elo: dict[str, tuple
         games=spec.games,
         matches_done=sum(pairing.over and NOBODY not in (pairing.a, pairing.b) for pairing in reading.meetings),
         matches=[build_match_view(pairing) for pairing in reading.meetings],
-        standings=[_build_standing_view(line, *elo.get(line.player, (None, None))) for line in reading.table],
+        standings=[
+            _build_standing_view(line, plan_rows.faults_by_player.get(line.player), *elo.get(line.player, (None, None)))
+            for line in reading.table
+        ],
         names=plan_rows.names,
         conditions=plan_rows.conditions,
     )
 
 
-def _build_standing_view(line: StandingsRow, elo: float | None, elo_error: float | None) -> Place:
+def _build_standing_view(
+    line: StandingsRow, faults: Faults | None, elo: float | None, elo_error: float | None
+) -> Place:
     points = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
-    return Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
+    place = Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
+    if faults is None:
+        return place
+    return structs.replace(place, crashes=faults.crashes_a, time_losses=faults.time_losses_a)
 
 
 def build_match_view(pairing: MatchState) -> MatchView:

@@ -20,8 +20,15 @@ from ringrift_cluster.cli.commands.workload.git_players import upload_git_player
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
+from ringrift_cluster.cli.render.reviews import (
+    format_crashes,
+    format_further_lines_of_reason,
+    format_review,
+    format_summary_with_notes,
+    format_time_losses,
+)
 from ringrift_cluster.cli.render.sprt import (
     format_elo,
     format_elo_interval,
@@ -32,6 +39,7 @@ from ringrift_cluster.cli.render.sprt import (
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.match_plans import PlanFilter
+from ringrift_cluster.protocol.reviews import FaultCounts
 from ringrift_cluster.protocol.sprt import SprtBounds
 
 app = Group(help="Compare two models, code versions or settings.")
@@ -132,7 +140,8 @@ def show_ab_test(
 ) -> None:
     """Show the current result of an A/B test.
 
-    The output includes the pair counts and the log-likelihood ratio (LLR) over time.
+    The output includes crashes and time losses, the results of each node, the pair counts and the log-likelihood ratio
+    (LLR) over time.
     """
 
     def format_test(test: AbTest) -> Iterable[Printable]:
@@ -152,7 +161,10 @@ def _format_ab_test_start_message(value: AbTest) -> Iterable[Printable]:
 def _format_ab_test_details(value: AbTest) -> Iterable[Printable]:
     a, b = (shorten_digest(value.names[player]) for player in (value.a, value.b))
     jobs = f"; running jobs: {value.running_jobs}" if value.running_jobs else ""
-    yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}{jobs}"
+    yield f"{value.test_id} ({value.config}) is {value.status}: {escape_to_one_line(value.verdict)}{jobs}"
+    yield from format_further_lines_of_reason(value.review)
+    if value.review:
+        yield from value.review.notes
     if value.description:
         yield value.description
     yield from format_conditions(value.conditions, value.status)
@@ -165,8 +177,10 @@ def _format_ab_test_details(value: AbTest) -> Iterable[Printable]:
             elo if is_finite_elo(value.elo) else f"no finite Elo estimate at a score of {100 * value.score:.0f} %"
         )
         yield f"{a} relative to {b}: {estimate}, {interval}"
-    if value.counts:
-        yield f"other counts: {format_key_values(value.counts)}"
+    yield from format_review(value.review, a, b)
+    shown_counts = FaultCounts.__struct_fields__ if value.review and value.review.faults else ()
+    if other_counts := {name: count for name, count in value.counts.items() if name not in shown_counts}:
+        yield f"other counts: {format_key_values(other_counts)}"
 
 
 def _format_elo_difference(value: AbTest) -> str:
@@ -183,10 +197,15 @@ def list_ab_tests(
 ) -> None:
     """List A/B tests, newest first."""
     page = call.client.abtests(PlanFilter(config=config, status=status, limit=limit))
-    columns = "test=test_id config status a b games elo_of_a llr verdict"
+    columns = "test=test_id config status a b games elo_of_a llr crashes time_losses verdict"
     players = {"a": lambda row: row.names[row.a], "b": lambda row: row.names[row.b]}
     statistics = {"elo_of_a": _format_elo_difference, "llr": lambda row: format_llr(row.sprt) if row.sprt else ""}
-    call.emit_list(page, columns, {**players, **statistics}, config=config)
+    review_cells = {
+        "crashes": lambda row: format_crashes(row.review),
+        "time_losses": lambda row: format_time_losses(row.review),
+        "verdict": lambda row: format_summary_with_notes(row.verdict, row.review),
+    }
+    call.emit_list(page, columns, {**players, **statistics, **review_cells}, config=config)
 
 
 @app.command("cancel")

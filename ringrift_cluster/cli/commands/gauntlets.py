@@ -12,6 +12,13 @@ from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
+from ringrift_cluster.cli.render.reviews import (
+    format_crashes,
+    format_further_lines_of_reason,
+    format_review,
+    format_summary_with_notes,
+    format_time_losses,
+)
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_sprt_history
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.errors import NotFound
@@ -22,7 +29,8 @@ from statemachine.tallies import total_games, wins_draws_losses
 app = Group(help="Test candidate models against the champion.")
 
 COLUMNS = (
-    "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95%_CI note"
+    "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95%_CI "
+    "crashes time_losses note"
 )
 
 
@@ -78,17 +86,22 @@ def show_gauntlet(
 ) -> None:
     """Show the result of one gauntlet.
 
-    The output includes the pair counts and the log-likelihood ratio (LLR) over time.
+    The output includes crashes and time losses, the results of each node, the pair counts and the log-likelihood ratio
+    (LLR) over time.
     """
     gauntlet_id = expand_id_prefix(call.client, "gauntlet", gauntlet_id)
     for page in fetch_all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
             conditions = page.conditions.get(gauntlet_id)
-            response = GauntletList(rows, "", readings, page.names, {gauntlet_id: conditions})
+            review = page.reviews.get(gauntlet_id)
+            reviews = {gauntlet_id: review} if review else {}
+            response = GauntletList(rows, "", readings, page.names, {gauntlet_id: conditions}, reviews)
             call.emit_list(response, COLUMNS, _build_table_cell_formatters(page))
             if not call.as_json:
+                call.emit(review, format_further_lines_of_reason)
                 call.emit(conditions, partial(format_conditions, status=rows[0].status))
+                call.emit(review, partial(format_review, name_a="the candidate", name_b="the opponent"))
             # Nodes of earlier releases have no history route.
             with suppress(NotFound):
                 if not call.as_json:
@@ -116,7 +129,18 @@ def _build_table_cell_formatters(page: GauntletList) -> Cells:
         """Return the candidate's Elo advantage with its confidence interval, or None if there are no results."""
         return page.readings.get(row.spec.gauntlet) if row.tally else None
 
+    def format_status(row: Gauntlet) -> str:
+        return f"{row.status} (withdrawn)" if row.review and row.review.is_status_withdrawn else row.status
+
+    def format_note(row: Gauntlet) -> str:
+        review = page.reviews.get(row.spec.gauntlet)
+        if review is None:
+            # Nodes of earlier releases send no reviews.
+            return row.evidence.note if row.evidence else ""
+        return format_summary_with_notes(review.reason, review)
+
     return {
+        "status": format_status,
         "candidate": lambda row: page.names.get(row.spec.candidate, row.spec.candidate),
         "opponent": lambda row: page.names.get(row.spec.opponent, row.spec.opponent),
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
@@ -128,5 +152,7 @@ def _build_table_cell_formatters(page: GauntletList) -> Cells:
         "95%_CI": lambda row: (
             format_elo_interval(estimate.elo_low, estimate.elo_high) if (estimate := reading(row)) else ""
         ),
-        "note": lambda row: row.evidence.note if row.evidence else "",
+        "crashes": lambda row: format_crashes(page.reviews.get(row.spec.gauntlet)),
+        "time_losses": lambda row: format_time_losses(page.reviews.get(row.spec.gauntlet)),
+        "note": format_note,
     }

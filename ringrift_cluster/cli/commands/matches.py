@@ -13,9 +13,12 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
+from statemachine.feature_levels import VERDICT_WITHDRAWAL
 from statemachine.tallies import wins_draws_losses
 
 app = Group(help="List rated match results, or void incorrect ones.")
+
+RECHECK_NOTE = "verdicts that used voided games are checked again, and withdrawn if the other games do not support them"
 
 
 @app.command("list")
@@ -43,23 +46,23 @@ def void_match_results(
     since: Annotated[str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.")] = "",
     reason: Reason = DEFAULT_REASON,
 ) -> None:
-    """Exclude a match, or a node's matches, from the ratings. Voiding a match again has no effect."""
+    """Exclude a match, or a node's matches, from the ratings.
+
+    From feature level 5 on, the verdicts of the affected A/B tests and gating matches are checked again. Voiding a
+    match again has no effect.
+    """
     if bool(match) == bool(node) or (since and not node):
         raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
     if match:
-        call.emit(
-            call.client.void_match(match, reason), make_outcome_renderer(f"match {match} is excluded from the ratings")
-        )
-        return
-    response = call.client.void_node_matches(
-        node, reason, max_age_s=parse_duration_seconds(since, "--since") if since else 0
-    )
-    call.emit(
-        response,
-        make_outcome_renderer(
-            f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"
-        ),
-    )
+        response = call.client.void_match(match, reason)
+        message = f"match {match} is excluded from the ratings"
+    else:
+        max_age_s = parse_duration_seconds(since, "--since") if since else 0
+        response = call.client.void_node_matches(node, reason, max_age_s=max_age_s)
+        message = f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"
+    call.emit(response, make_outcome_renderer(message))
+    if not call.as_json and (match or response.result) and call.client.status().feature_level >= VERDICT_WITHDRAWAL:
+        call.emit(RECHECK_NOTE, lambda note: [note])
 
 
 @app.command("nodes")

@@ -114,9 +114,11 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
         yield value.description
     yield from format_conditions(value.conditions, value.status)
     yield ""
+    has_fault_counts = any(row.crashes is not None for row in value.standings)
+    fault_columns = "crashes time_losses" if has_fault_counts else ""
     yield Table.from_objects(
         value.standings,
-        "_=place player points won-drawn-lost games_won elo:+.0f 95%_CI note",
+        f"_=place player points won-drawn-lost games_won elo:+.0f 95%_CI {fault_columns} note",
         {
             "player": lambda row: name(row.player),
             "95%_CI": lambda row: Quantity("" if row.elo_error is None else f"+/-{row.elo_error:.0f}"),

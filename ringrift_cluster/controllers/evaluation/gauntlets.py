@@ -53,6 +53,8 @@ MAX_FAILED_EVALUATIONS = 3
 #: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled_before_match_ended`
 #: matches on this text.
 GAUNTLET_FINISHED_REASON = "its test is over"
+#: The start of the note of a gating match that is abandoned because of its calibration games.
+CALIBRATION_FAILED = "the opponent failed to play against itself"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 1_024
 
@@ -80,7 +82,7 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     if seat_calibration and is_calibrating:
         errors = seat_calibration.error_messages
         if len(errors) > MAX_FAILED_EVALUATIONS:
-            note = f"the opponent failed to play against itself: {errors[-1][:MAX_REASON]}"
+            note = f"{CALIBRATION_FAILED}: {errors[-1][:MAX_REASON]}"
             return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     name = test.spec.gauntlet

@@ -25,6 +25,8 @@ from statemachine.state import State
 
 ALL_POSITIONS = range(sys.maxsize)
 BEYOND_BOOK_REASON = "its openings lie beyond the end of the book"
+#: The API recognizes a test that ended for lack of openings by this part of its reason.
+BOOK_EXHAUSTED = "the opening book is exhausted"
 
 
 def count_openings_of_job(params: Mapping[str, str], group_games: int) -> int:
@@ -104,7 +106,7 @@ def describe_exhausted_book(state: State, test: str, games: int) -> str:
     book = find_book_of_test(state, test)
     size = book.book_size if book is not None else 0
     return (
-        f"undecided after {games} games: the opening book is exhausted (openings: {size}), and the games are "
+        f"undecided after {games} games: {BOOK_EXHAUSTED} (openings: {size}), and the games are "
         "deterministic, so repeating them would add no evidence; use a larger book"
     )
 
