@@ -202,13 +202,13 @@ async def test_a_test_of_two_players_says_who_is_stronger_and_by_how_much(
     seen = (await client.get("/abtest/status")).json()
     assert (seen["wins_a"], seen["draws"], seen["wins_b"], seen["games"]) == (10, 1, 49, 60)
     assert seen["elo_low"] < seen["elo"] < seen["elo_high"] < 0
-    assert seen["winner"] == f"{DIGEST}@gumbel-mcts:64"
-    assert "g2@gumbel-mcts:64" in seen["verdict"]
+    assert (seen["status"], seen["winner"]) == ("running", "")
     bad = await client.post("/abtest/result", json={"test_id": "ab", "game_id": "m2", "winner": "side_b"})
     assert_refused(bad, 400, "model_a", "model_b", "draw", "side_b")
-    replica.commit_commands(EndPlan("ab", "completed", winner=seen["winner"], games=60))
+    replica.commit_commands(EndPlan("ab", "completed", winner=seen["b"], games=60))
     (listed,) = (await client.get("/abtest/list")).json()["tests"]
     assert (listed["status"], listed["winner"]) == ("completed", f"{DIGEST}@gumbel-mcts:64")
+    assert "g2@gumbel-mcts:64" in listed["verdict"]
 
 
 async def test_a_fixed_test_and_a_cancelled_one(client: httpx.AsyncClient) -> None:
