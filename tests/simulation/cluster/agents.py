@@ -16,7 +16,7 @@ from statemachine.types import Beat
 from statemachine.work import checkpoints
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Defect, Machine, Process
-from tests.simulation.cluster.programs import Programs
+from tests.simulation.cluster.programs import START_ERROR, Programs
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
@@ -154,7 +154,9 @@ class Agents:
         process = machine.processes[job.job]
         process.remaining_ms -= STEP_MS
         machine.worked_at_ms = self._world.now_ms
-        if self._world.rng.random() < self.failure_chance:
+        if machine.defect is Defect.PLAYER_CANNOT_START and job.work_type == "evaluation":
+            self._fail_job(machine, job, "user", f"player a cannot play: {START_ERROR}")
+        elif self._world.rng.random() < self.failure_chance:
             self._fail_job(machine, job, "user", "the program failed")
         elif process.remaining_ms <= 0:
             self._report_result(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))

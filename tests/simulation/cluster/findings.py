@@ -26,6 +26,8 @@ class Rule(StrEnum):
     LEFTOVERS = "leftovers"
     #: All games of a test have the same conditions, and its referee is retained.
     CONDITIONS = "conditions"
+    #: Neither a bad node nor voided games decide a test.
+    VERDICTS = "verdicts"
     #: The stored periods as champion are the ones that happened.
     HISTORY = "history"
     #: The state is consistent, and no transition or controller fails.

@@ -12,6 +12,7 @@ from tests.simulation.cluster.units import GIB
 
 GANG_NETWORK = "gang-network:east"
 STORAGE = "storage"
+BAD_NODE = "bad"
 
 
 class Defect(StrEnum):
@@ -22,6 +23,12 @@ class Defect(StrEnum):
     CANNOT_BUILD = "cannot build"
     #: The preparation of every job hangs, as with a stalled download.
     HANGS = "hangs"
+    #: The stronger player of every match crashes in many games, and loses them.
+    CRASHES = "crashes a player"
+    #: The weaker player of every match wins nearly all games.
+    BIASED = "reports biased results"
+    #: The first player of every match fails to start.
+    PLAYER_CANNOT_START = "cannot start a player"
 
 
 @dataclass

@@ -12,6 +12,7 @@ from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.types import MatchResult, Output, Tally
+from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import digest_of
@@ -22,6 +23,11 @@ DURATION_MINUTES = {"training": 12, "selfplay": 4, "evaluation": 2, "report": 6}
 #: The Elo that a training job adds. Most gains are too small for a promotion.
 ELO_GAINS = (-60, 0, 0, 150)
 BASELINE_ELO = -400
+#: The advantage that a biased node gives the weaker player, whatever the real difference is.
+BIASED_ELO = 500
+#: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
+CRASH_CHANCES = (0.4, 0.9)
+START_ERROR = "a shared library is missing"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,16 +95,38 @@ class Programs:
     def _play_match(self, job: Job, work: Work) -> CompleteJob:
         params, rng = work.spec.params, self._world.rng
         first, second, pairs = params["participant_a"], params["participant_b"], int(params["groups"])
-        win_chance = 1 / (1 + 10 ** ((self._player_elo(second) - self._player_elo(first)) / 400))
-        pairs_by_wins = Counter(sum(rng.random() < win_chance for _ in range(2)) for _ in range(pairs))
+        defect = self._world.machines[job.peer].defect
+        elo = self.compute_elo_difference(first, second)
+        is_first_stronger = elo > 0
+        if defect is Defect.BIASED:
+            elo = -BIASED_ELO if is_first_stronger else BIASED_ELO
+        crash_chance = rng.choice(CRASH_CHANCES) if defect is Defect.CRASHES else 0
+        counts = {"games": 2 * pairs, "crashes_a": 0, "crashes_b": 0}
+
+        def play_game() -> bool:
+            """Return whether the first player wins."""
+            if rng.random() < crash_chance:
+                counts["crashes_a" if is_first_stronger else "crashes_b"] += 1
+                return not is_first_stronger
+            return rng.random() < compute_expected_score(elo)
+
+        pairs_by_wins = Counter(play_game() + play_game() for _ in range(pairs))
         wins = pairs_by_wins[1] + 2 * pairs_by_wins[2]
         histogram = (pairs_by_wins[0], 0, pairs_by_wins[1], 0, pairs_by_wins[2])
         match = MatchResult(first, second, (Tally(1, 1, wins, 2 * pairs - wins, 0),), histogram)
-        counts = {"games": 2 * pairs}
-        return CompleteJob(job.job, job.fence, counts, match=match, outputs=(_build_output(job, RECORDS, counts),))
+        records = _build_output(job, RECORDS, {"games": 2 * pairs})
+        return CompleteJob(job.job, job.fence, counts, match=match, outputs=(records,))
+
+    def compute_elo_difference(self, first: str, second: str) -> int:
+        """Return the real advantage of the first player."""
+        return self._player_elo(first) - self._player_elo(second)
 
     def _player_elo(self, player: str) -> int:
         return self.weights.get(player.partition("@")[0], Weights(BASELINE_ELO)).elo
+
+
+def compute_expected_score(elo: float) -> float:
+    return 1 / (1 + 10 ** (-elo / 400))
 
 
 def find_input(work: Work, name: str) -> str:

@@ -154,6 +154,15 @@ REVERTS = {
         Rule.CONDITIONS,
         {f"{_CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
     ),
+    "bad-node-decides-test": Revert(Rule.VERDICTS, {f"{_CONTROLLERS}.evaluation.verdict_checks.NODE_REVIEWS": NEVER}),
+    "bad-node-fails-test": Revert(
+        Rule.VERDICTS,
+        {
+            f"{_CONTROLLERS}.evaluation.failed_evaluations._may_other_nodes_succeed": lambda *arguments: False,
+            "ringrift_cluster.scheduler.evaluation_nodes._iter_avoided_nodes": lambda *arguments: (),
+        },
+    ),
+    "voided-verdict-stays": Revert(Rule.VERDICTS, {"statemachine.evaluation.withdrawals.VERDICT_WITHDRAWAL": NEVER}),
     "rollback-leaves-no-period": Revert(
         Rule.HISTORY, {"statemachine.models.registry.record_champion": _record_only_promotions}
     ),

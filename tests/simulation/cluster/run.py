@@ -27,6 +27,7 @@ from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.oracle.verdicts import VerdictOracle
 from tests.simulation.cluster.programs import Programs
 from tests.simulation.cluster.scenario import CONFIGS, Scenario
 from tests.simulation.cluster.storage import Storage
@@ -81,6 +82,7 @@ class Run:
         self._spending = SpendingOracle(world, self._provider)
         self._conditions = ConditionsOracle(world)
         self._champions = ChampionOracle(world)
+        self._verdicts = VerdictOracle(world, programs)
         self._faults = Faults(world, self._agents)
         self._users = Users(world, storage)
         self._administrator = Administrator(world, storage, programs, training, self._spending)
@@ -161,6 +163,7 @@ class Run:
         self._scaling.step()
         self._files.check_step()
         self._conditions.check_step()
+        self._verdicts.check_step()
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._handle_alerts(collect_active_alarms(world.state))

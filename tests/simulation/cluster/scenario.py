@@ -13,7 +13,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope
 from tests.simulation.cluster.cloud import OFFER
-from tests.simulation.cluster.machines import GANG_NETWORK, STORAGE, Defect, Machine, build_facts
+from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
 from tests.simulation.cluster.programs import PACK, SHUFFLE
 from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
 from tests.support.state_machine import change_setting, digest_of
@@ -71,8 +71,8 @@ class Scenario:
             machines.append(Machine(name, facts, join_token=NODE_JOIN_TOKEN, max_files=rng.choice((0, 2, 25))))
         if self.defect is not Defect.LACKS_OFFER:
             # The bad node has the most GPU memory, so that the scheduler prefers it.
-            facts = build_facts("bad", gpus=1, gpu_gib=22, labels=(GANG_NETWORK,))
-            machines.append(Machine("bad", facts, join_token=NODE_JOIN_TOKEN, defect=self.defect))
+            facts = build_facts(BAD_NODE, gpus=1, gpu_gib=22, labels=(GANG_NETWORK,))
+            machines.append(Machine(BAD_NODE, facts, join_token=NODE_JOIN_TOKEN, defect=self.defect))
         return machines
 
     def build_settings(self) -> list[Command]:

@@ -11,6 +11,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import StopJob
+from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, RollbackModel
 from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.plans import OneSidedSprt, StartPlan2
@@ -48,6 +49,7 @@ class Users:
             (self._start_branch, 180),
             (self._start_population, 1_200),
             (self._start_test, 120),
+            (self._void_matches_of_node, 180),
             (self._roll_back_champion, 300),
             (self._pin_champion, 600),
             (self._change_price, 300),
@@ -158,6 +160,14 @@ class Users:
             players = tuple(f"{digest}@policy-only" for digest in champions)
             name = f"test-{self._world.next_serial()}"
             self._send(StartPlan2(name, config, Format.SEQUENTIAL, players, 600, sprt=OneSidedSprt(0, 40_000)))
+
+    def _void_matches_of_node(self) -> None:
+        """Void the recent matches, or all matches, of a node that has played lately. The node may be healthy."""
+        state = self._world.state
+        if recent_matches := list(state.matches.values())[-10:]:
+            node = self._rng.choice(recent_matches).peer
+            period_ms = self._rng.choice((30 * MINUTE_MS, 2 * HOUR_MS, state.now_ms))
+            self._send(VoidNodeMatches(node, REASON, max(state.now_ms - period_ms, 0)))
 
     def _roll_back_champion(self) -> None:
         key = self._rng.choice(CONFIGS)

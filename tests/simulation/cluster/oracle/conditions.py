@@ -39,9 +39,12 @@ class ConditionsOracle:
     def check_step(self) -> None:
         state = self._world.state
         for name, (version, _, _) in list(self._first_conditions.items()):
-            if self._find_running_test(name) is None:
+            if version in state.artifacts and is_version_in_any_project(state, version):
                 continue
-            if version not in state.artifacts or not is_version_in_any_project(state, version):
+            if self._find_running_test(name) is None:
+                # A finished test does not retain its referee, although voiding games can make it run again.
+                del self._first_conditions[name]
+            else:
                 self._world.findings.report(Rule.CONDITIONS, f"the referee of the running test {name} was removed")
 
     def observe_restore(self) -> None:
