@@ -163,6 +163,12 @@ def _find_uncompared_branch_pair(
         until_ms = branch.finished_at_ms or state.now_ms
         branch_champion = _find_champion_at_time(state, branch.branch, until_ms)
         parent_champion = _find_champion_at_time(state, branch.spec.parent, until_ms)
+        if branch.taken_over is not None and parent_champion == branch_champion:
+            # The promotion ended the branch, so its rival is the champion that the promotion replaced.
+            parent_champion = branch.taken_over.before
+        if branch_champion == parent_champion:
+            # Games of a model against itself are not recorded, so this pair would be chosen forever.
+            continue
         if branch_champion not in available or parent_champion not in available:
             continue
         branch_player = rated_player_name(branch_champion, config)
