@@ -19,6 +19,8 @@ _ERROR = re.compile(
     r"unrecogni[sz]ed|unexpected|missing|required|refused|denied|killed|out of memory",
     re.IGNORECASE,
 )
+#: The line with which an evaluation program blames a player. The following lines are that player's error.
+_BLAME = re.compile(r"player [ab] cannot play: ")
 _WARNING = re.compile(r"warn", re.IGNORECASE)
 #: Matches a stack frame that a Rust or C++ program prints after its error, such as "4: alloc::raw_vec::handle_error".
 _FRAME = re.compile(r"\s*\d+: \S*::")
@@ -29,6 +31,9 @@ def summarize_process_failure(exit_description: str, output: str) -> str:
     lines = output.strip().splitlines()[-MAX_LINES:]
     if not lines:
         return exit_description
+    if blame_indexes := [index for index, line in enumerate(lines) if _BLAME.match(line)]:
+        # Tests store only the start of an error, and must find the player there.
+        return f"{exit_description}: " + "\n".join(lines[blame_indexes[-1] :])[: MAX_CHARS - len(exit_description) - 2]
     headline = f"{exit_description}: {(find_error_line(lines) or lines[-1].strip())[:MAX_LINE_CHARS]}"
     if len(lines) == 1 and len(lines[0]) <= MAX_LINE_CHARS:
         return headline

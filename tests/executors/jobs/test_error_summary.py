@@ -65,3 +65,12 @@ def test_stdout_is_quoted_where_stderr_does_not_say_what_is_wrong() -> None:
     assert combine_stderr_and_stdout(TRACEBACK, "begun\n") == TRACEBACK
     assert combine_stderr_and_stdout("", "begun\n") == "begun"
     assert combine_stderr_and_stdout(warning, " ") == warning
+
+
+def test_the_summary_starts_with_a_blamed_player_however_much_output_surrounds_it() -> None:
+    earlier_output = "ERROR: an earlier game crashed" + 200 * "." + "\n"
+    blame = "player b cannot play: it crashed\nERROR: no network\nERROR: terminating"
+    assert summarize_process_failure("exit 1", 10 * earlier_output + blame) == f"exit 1: {blame}"
+    long_summary = summarize_process_failure("exit 1", blame + 5000 * ".")
+    assert long_summary.startswith(f"exit 1: {blame}")
+    assert len(long_summary) <= 3500
