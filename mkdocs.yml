@@ -47,6 +47,7 @@ nav:
       - concepts/jobs.md
       - concepts/pipeline.md
       - concepts/gating.md
+      - concepts/verdicts.md
       - concepts/scheduling.md
       - concepts/artifacts.md
       - concepts/high-availability.md
