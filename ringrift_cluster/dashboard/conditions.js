@@ -11,12 +11,14 @@ export function conditionsSection(conditions, headingTag) {
   const section = (body) => h("section", { id: "conditions", class: "part" }, h(headingTag, null, "Conditions"), body);
   if (!conditions) return section(h("p", { class: "empty" }, "The conditions of this test were not recorded."));
   const { params, overridden, template, version, commit, harness, needs, command } = conditions;
+  // The API omits the needs that have their default values.
+  const { cpu_slots: cpuSlots = 1, gpus = 0, labels = [] } = needs;
   const paramRows = Object.entries(params).map(([name, value]) => [name, [h("code", null, value || '""'), overridden.includes(name) && " (given for this test)"]]);
   return section(definitionList([
     ...paramRows,
     ["Referee", join([`template ${template}`, version && `version ${version.slice(0, 12)}`, commit && `commit ${formatCommit(commit)}`])],
     ["Command", h("code", null, command.join(" "))],
     ["Default search settings", harness],
-    ["Resources per job", join([pluralize(needs.cpu_slots, "CPU slot"), needs.gpus && pluralize(needs.gpus, "GPU"), ...needs.labels])],
+    ["Resources per job", join([pluralize(cpuSlots, "CPU slot"), gpus && pluralize(gpus, "GPU"), ...labels])],
   ]));
 }
