@@ -26,7 +26,7 @@ from statemachine.commands.jobs import CompleteJob, StopJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan, StartPlan2, StartPlan3
-from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
+from statemachine.commands.searches import EndSearch, StartOptionSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, PlaceWork, RetryWork
 from statemachine.settings import Host
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -110,7 +110,7 @@ def test_every_built_in_placeholder_is_classified():
 
 def test_every_command_of_the_submit_scope_is_classified():
     checked = {AddWork, AddWork2, RetryWork, ReproduceModel, StartGauntlet, StartPlan, StartPlan2, StartPlan3}
-    checked |= {StartSearch, StartSearch2}
+    checked |= {StartSearch, StartOptionSearch, StartSearch2}
     start_nothing = {CancelWork, StopJob, RecordMatch, RecordPlanGames, ForfeitMatch, EndPlan, TellCandidate, EndSearch}
     assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.SUBMIT} == checked | start_nothing
 
