@@ -31,11 +31,14 @@ export function reviewNotes({ reason, notes }) {
 
 const describeProblem = (row) => join([row.exclusion_reason && `excluded: ${row.exclusion_reason}`, row.failed_jobs && `${pluralize(row.failed_jobs, "job")} failed: ${row.error}`]);
 
+// An excluded node has only voided games, and would otherwise seem to have had no crashes.
+const includeVoidedFaults = ({ faults, voided_faults: voidedFaults }) => faults && Object.fromEntries(Object.entries(faults).map(([name, count]) => [name, count + voidedFaults[name]]));
+
 export function nodesSection({ nodes }) {
   if (!nodes.length) return null;
-  return h("section", { id: "test-nodes", class: "part" }, h("h2", null, "Nodes"),
+  return h("section", { id: "test-nodes", class: "part" }, h("h2", null, "Nodes", h("small", null, "crashes and time losses include voided games")),
     scrollable("Table of nodes", table(["Node", "Games", "Score", "Crashes", "Time losses", "Voided games", "Problem"], nodes.map((row) => [
       row.node ? link("node", row.node) : "external", number(row.games), row.score === null ? "–" : `${(100 * row.score).toFixed(1)} %`,
-      faultCounts(row.faults, "crashes"), faultCounts(row.faults, "time_losses"), number(row.voided_games), h("span", { class: "bad" }, describeProblem(row)),
+      faultCounts(includeVoidedFaults(row), "crashes"), faultCounts(includeVoidedFaults(row), "time_losses"), number(row.voided_games), h("span", { class: "bad" }, describeProblem(row)),
     ]), [1, 2, 3, 4, 5])));
 }

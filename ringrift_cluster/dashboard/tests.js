@@ -44,9 +44,9 @@ function testList(id, title, rows, next, cursor, params) {
   const pageLink = (text, after) => h("a", { class: "button", href: withParams("#tests", { ...params, [cursor]: after }) }, text);
   return h("section", { id, class: "part" }, h("h2", null, title),
     rows.length ? scrollable(`Table of ${title}`, table(["Test", "Status", "LLR (bounds)", "Won–drawn–lost", "Elo difference", "Crashes", "Time losses", "Started"], rows.map((test) => [
-      [h("a", { href: `#${test.kind}/${encodeURIComponent(test.id)}` }, test.title), h("span", { class: "dim" }, join([test.config, test.kind === "abtest" && test.description]))],
-      [verdictLabel(test), [listedOutcome(test), ...test.review.notes].filter(Boolean).map((note) => h("span", { class: "dim" }, note))],
-      test.sprt ? [sprtBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : "fixed length",
+      [h("a", { href: `#${test.kind}/${encodeURIComponent(test.id)}` }, test.title), h("span", { class: "dim" }, join([test.config, test.kind === "abtest" && test.description])),
+        [listedOutcome(test), ...test.review.notes].filter(Boolean).map((note) => h("span", { class: "dim" }, note))],
+      verdictLabel(test), test.sprt ? [sprtBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : "fixed length",
       formatScore(test.counts), gameCount(test) ? formatEloDifference(test) : "–",
       faultCounts(test.review.faults, "crashes"), faultCounts(test.review.faults, "time_losses"), ago(test.startedMs),
     ]), [5, 6, 7])) : h("p", { class: "empty" }, "No tests match."),

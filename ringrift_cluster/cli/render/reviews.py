@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import escape_to_one_line
@@ -55,11 +55,19 @@ def format_review(review: VerdictReview | None, name_a: str, name_b: str) -> Ite
         columns = "node games score:.1% crashes time_losses voided=voided_games problem"
         cells = {
             "node": lambda row: row.node or "(external)",
-            "crashes": format_crashes,
-            "time_losses": format_time_losses,
+            "crashes": lambda row: format_crashes(_include_voided_faults(row)),
+            "time_losses": lambda row: format_time_losses(_include_voided_faults(row)),
             "problem": _describe_problem,
         }
         yield Table.from_objects(review.nodes, columns, cells)
+
+
+def _include_voided_faults(node: NodeReview) -> NodeReview:
+    """Add the faults of a node's voided games, because an excluded node would otherwise seem to have had none."""
+    if node.faults is None or node.voided_faults is None:
+        return node
+    count_pairs = zip(astuple(node.faults), astuple(node.voided_faults), strict=True)
+    return replace(node, faults=FaultCounts(*(counted + voided for counted, voided in count_pairs)))
 
 
 def _format_book(book: BookStatus) -> str:

@@ -92,7 +92,7 @@ def test_each_node_shows_its_results_and_problems(cli: Any, voter: FakeVoter, cl
     assert client.abtests().tests[0].review == test.review
     assert [point.games for point in client.abtest_history("t").points] == [8]
     text = cli("abtest", "show")
-    for value in ("it deviates", "no compiler", "75.0%", "adjudications=7"):
+    for value in ("it deviates", "no compiler", "75.0%", "8/0", "adjudications=7"):
         assert value in text
     assert "crashes_a" not in text
     assert {"1/0", "0/2"} <= set(cli("abtest", "list").split())
