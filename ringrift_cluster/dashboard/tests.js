@@ -108,7 +108,7 @@ function gamesSection(test, { outputs, next }, params) {
 
 function playerLink(player, names) {
   const [model, engine] = player.split("@");
-  return /^[0-9a-f]{64}$/.test(model) ? [h("a", { href: `#model/${model}` }, names[player] ?? names[model] ?? shortenDigests(model)), engine && ` (${engine})`] : player;
+  return /^[0-9a-f]{64}$/.test(model) ? [h("a", { href: `#model/${model}` }, names[player] ?? names[model] ?? shortenDigests(model)), engine && ` (${engine})`] : names[player] ?? player;
 }
 
 const describeHypotheses = ({ elo0, elo1, normalized, method, exact }) =>
