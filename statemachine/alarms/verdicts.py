@@ -44,9 +44,13 @@ def doubtful_verdict_alarms(state: State) -> Iterator[Alarm]:
 def _list_running_and_recent_tests(state: State) -> list[TwoPlayerTest]:
     """Return the tests that are running or ended recently, newest first."""
     tests: list[TwoPlayerTest] = [plan for plan in state.plans.values() if plan.spec.format in AB_TEST_FORMATS]
-    tests += islice(reversed(state.gauntlets.values()), MAX_GAUNTLETS)
+    tests += _list_newest_gauntlets(state)
     recent = [test for test in tests if is_test_running(test) or test.finished_at_ms > state.now_ms - RECENT_MS]
     return sorted(recent, key=lambda test: -test.seq)
+
+
+def _list_newest_gauntlets(state: State) -> list[Gauntlet]:
+    return [state.gauntlets[name] for name in islice(reversed(state.gauntlets), MAX_GAUNTLETS)]
 
 
 def _format_show_command(test: TwoPlayerTest) -> str:
@@ -164,7 +168,7 @@ def _withdrawn_verdict_alarms(state: State) -> Iterator[Alarm]:
         gauntlet = find_gauntlet_that_promoted_model(state, state.models[digest])
         if gauntlet is not None and _has_changed_champion(state, gauntlet):
             gauntlets[gauntlet.spec.gauntlet] = gauntlet
-    for gauntlet in islice(reversed(state.gauntlets.values()), MAX_GAUNTLETS):
+    for gauntlet in _list_newest_gauntlets(state):
         withdrawn_at_ms = get_review(gauntlet).withdrawn_at_ms
         if withdrawn_at_ms > max(state.now_ms - RECENT_MS, 0) and _has_changed_champion(state, gauntlet):
             gauntlets[gauntlet.spec.gauntlet] = gauntlet
