@@ -16,11 +16,13 @@ from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison, count_faults
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS
+from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.plans import Plan
 from statemachine.schema.work import LIVE_WORK
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
-from statemachine.types import HoldKind
+from statemachine.types import Format, HoldKind
 
 #: A test stops waiting for a second opinion after this long without a job on another node, unless a player crashed.
 CONFIRMATION_TIMEOUT_MS = 900_000
@@ -28,6 +30,8 @@ CONFIRMATION_TIMEOUT_MS = 900_000
 MIN_GAMES_OF_FAILING_PLAYER = 16
 #: A player that has failed on this many nodes, and worked on none, is not tried on the remaining nodes.
 MAX_TRIED_NODES = 5
+#: An SPRT whose verdict depends on a suspect node may play this multiple of its game limit.
+MAX_GAME_LIMIT_FACTOR = 2
 MAX_REASON_CHARS = 256
 
 
@@ -74,7 +78,7 @@ def check_nodes_of_test(
         if not _may_player_work_elsewhere(state, config, test, doubt, comparison.nodes):
             return VerdictCheck(may_conclude=False, may_queue=False, failure=doubt.reason)
     else:
-        doubt = _find_doubt_about_results(config, comparison, total, decide, game_limit)
+        doubt = _find_doubt_about_results(config, test, comparison, total, decide, game_limit)
         if doubt is not None and doubt.kind is HoldKind.CONFLICTING_NODES:
             may_queue = _can_more_games_settle_conflict(state, config, test, doubt, comparison, decide)
         elif doubt is not None and not _is_second_opinion_expected(state, config, test, doubt, total):
@@ -116,17 +120,32 @@ def _may_player_work_elsewhere(
 
 
 def _find_doubt_about_results(
-    config: GameConfig, comparison: NodeComparison, total: NodeResults, decide: Decider, game_limit: int
+    config: GameConfig,
+    test: TwoPlayerTest,
+    comparison: NodeComparison,
+    total: NodeResults,
+    decide: Decider,
+    game_limit: int,
 ) -> Doubt | None:
-    """Return the doubt that a test acts on. Only nodes that disagree make a test exceed its game limit."""
+    """Return the doubt that a test acts on. Only some doubts make a test exceed its game limit."""
     games = total_games(total.tally)
     doubt = comparison.find_doubt(decide, suspects_all_nodes=config.gate.leave_one_out)
     if games >= game_limit:
-        return doubt if doubt is not None and doubt.kind is HoldKind.CONFLICTING_NODES else None
+        if doubt is None or doubt.kind is HoldKind.CONFLICTING_NODES:
+            return doubt
+        # The games that are played to check a suspect must not bring about its verdict by reaching the limit.
+        may_continue = doubt.kind is HoldKind.SUSPECT_NODE and games < MAX_GAME_LIMIT_FACTOR * game_limit
+        return doubt if may_continue and _has_sprt_chosen_player(test, decide(total)) else None
     if doubt is None and 2 * games >= game_limit:
         # A test that ends at its limit must get its second opinion before then.
         return comparison.find_single_node_doubt()
     return doubt
+
+
+def _has_sprt_chosen_player(test: TwoPlayerTest, verdict: str) -> bool:
+    if isinstance(test, Plan):
+        return test.spec.format is Format.SEQUENTIAL and verdict in test.spec.players
+    return verdict in (GauntletStatus.ACCEPTED, GauntletStatus.REJECTED)
 
 
 def _can_more_games_settle_conflict(

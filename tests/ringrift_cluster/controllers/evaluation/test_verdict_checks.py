@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable
+from itertools import cycle, islice
 
 import pytest
 from msgspec.structs import replace
@@ -57,6 +58,20 @@ def play_games(weights: tuple[int, int, int], **extra_counts: int) -> Behavior:
         match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
         counts = {name: 2 * groups if count < 0 else count for name, count in extra_counts.items()}
         return CompleteJob(job.job, job.fence, {"games": 2 * groups, **counts}, match=match)
+
+    return complete
+
+
+def repeat_pair_results(*wins_per_pair: int) -> Behavior:
+    """Play without chance or draws. Player a wins these numbers of games in successive pairs."""
+    results = cycle(wins_per_pair)
+
+    def complete(job: Job, spec: AddWork) -> Command:
+        pairs = list(islice(results, int(spec.params["groups"])))
+        histogram = (pairs.count(0), 0, pairs.count(1), 0, pairs.count(2))
+        tally = Tally(1, 1, sum(pairs), 2 * len(pairs) - sum(pairs), 0)
+        match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
+        return CompleteJob(job.job, job.fence, {"games": 2 * len(pairs)}, match=match)
 
     return complete
 
@@ -181,6 +196,29 @@ def test_a_model_that_crashes_on_two_nodes_is_not_promoted_without_a_gate(other_
     fleet.behaviors = {"bad": CRASHES, "other": other_node}
     assert fleet.run_until(lambda: fleet.state.models[CANDIDATE].status != "candidate")
     assert fleet.state.models[CANDIDATE].status == status
+
+
+def build_fleet_with_suspect_node(**gate_settings: int) -> MixedFleet:
+    """The first player scores 81% on `bad` and 44% on `good`. In 96 games, that is suspicious but not conclusive."""
+    bad, good = repeat_pair_results(2, 2, 2, 1, 2, 2, 0, 2), repeat_pair_results(0, 1, 2, 1, 0, 1, 2, 0)
+    return MixedFleet({"bad": bad, "good": good}, **gate_settings)
+
+
+def test_a_suspect_node_does_not_decide_a_test_at_its_game_limit():
+    fleet = build_fleet_with_suspect_node()
+    assert fleet.finish_test(replace(SPRT, games=96, sprt=OneSidedSprt(0, 70_000))) == ("completed", "")
+    assert 96 < fleet.count_games() <= 192
+
+
+def test_a_suspect_node_does_not_decide_a_gate_at_its_game_limit():
+    fleet = build_fleet_with_suspect_node(floor_games=64, cap_games=96)
+    assert fleet.finish_gate() == "inconclusive"
+
+
+def test_a_suspect_node_does_not_extend_a_test_of_fixed_length():
+    fleet = build_fleet_with_suspect_node()
+    fleet.finish_test(StartPlan("t", KEY, Format.FIXED, PLAYERS, 96))
+    assert fleet.count_games() == 96
 
 
 def test_two_nodes_that_disagree_wait_for_a_third():
