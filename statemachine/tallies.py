@@ -98,17 +98,20 @@ def sum_faults(old: Faults, more: Faults, sign: int = 1) -> Faults:
 
 def sum_node_results(nodes: Iterable[NodeResults]) -> NodeResults:
     """Return the totals of several nodes."""
-    total = NodeResults()
-    for node in nodes:
-        total = NodeResults(
-            sum_tallies(total.tally, node.tally, 1),
-            sum_histograms(total.histogram, node.histogram, 1),
-            sum_faults(total.faults, node.faults),
-            total.voided_games + node.voided_games,
-            sum_faults(total.voided_faults, node.voided_faults),
-            total.reports_faults or node.reports_faults,
-        )
-    return total
+    # The comparison of nodes calls this once per node, so it sums each field in one pass.
+    rows = list(nodes)
+    return NodeResults(
+        sum_tallies((), tuple([tally for row in rows for tally in row.tally]), 1),
+        tuple(map(sum, zip_longest(*[row.histogram for row in rows], fillvalue=0))),
+        _sum_all_faults([row.faults for row in rows]),
+        sum([row.voided_games for row in rows]),
+        _sum_all_faults([row.voided_faults for row in rows]),
+        any(row.reports_faults for row in rows),
+    )
+
+
+def _sum_all_faults(faults: Iterable[Faults]) -> Faults:
+    return Faults(*map(sum, zip(*map(astuple, faults), strict=True)))
 
 
 def add_match_to_node_results(results: NodeResults, match: Match, sign: int) -> NodeResults:
