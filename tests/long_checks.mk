@@ -32,7 +32,7 @@ simulate-scheduling: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPU
 	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
 	$(LONG_TESTS)
 
-simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes
+simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 8 minutes
 	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
 
 ##@ Real processes under faults
