@@ -13,7 +13,6 @@ from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.scheduler.node_selection import NodeOfferCache
 from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
 from statemachine.commands.orphans import Origin
@@ -21,7 +20,6 @@ from statemachine.commands.plans import EndPlan
 from statemachine.models import training_states
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.champions import PeriodCause
-from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.run import Outcome, simulate
@@ -31,7 +29,6 @@ NEVER = 1_000
 _CONTROLLERS = "ringrift_cluster.controllers"
 _build_orphan_provenance = orphan_survey._build_orphan_provenance
 _is_any_artifact_lost = work_items._is_any_artifact_lost
-_find_best_allocation = NodeOfferCache.find_best_allocation
 
 
 class Revert(NamedTuple):
@@ -73,8 +70,8 @@ def _record_only_promotions(txn: Txn, config: str, digest: str, cause: PeriodCau
         record_champion(txn, config, digest, cause, reason)
 
 
-def _allocate_despite_failures(ranking: NodeOfferCache[Any], state: State, demand: object, item: Work) -> object:
-    return _find_best_allocation(ranking, state, demand, replace(item, failed_on=()))
+def _build_item_without_retries(*arguments: Any, **options: Any) -> Command:
+    return replace(work_items.build_stage_item(*arguments, **options), max_attempts=1)
 
 
 REVERTS = {
@@ -166,8 +163,7 @@ REVERTS = {
         Rule.VERDICTS,
         {
             f"{_CONTROLLERS}.evaluation.failed_evaluations._may_other_nodes_succeed": lambda *arguments: False,
-            "ringrift_cluster.scheduler.evaluation_nodes._iter_avoided_nodes": lambda *arguments: (),
-            "ringrift_cluster.scheduler.node_selection.NodeOfferCache.find_best_allocation": _allocate_despite_failures,
+            f"{_CONTROLLERS}.evaluation.pairings.build_stage_item": _build_item_without_retries,
         },
     ),
     "voided-verdict-stays": Revert(Rule.VERDICTS, {"statemachine.evaluation.withdrawals.VERDICT_WITHDRAWAL": NEVER}),
