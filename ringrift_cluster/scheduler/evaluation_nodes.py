@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 
+from msgspec.structs import replace
+
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import reviews
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.reviews import Review
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import Stage
@@ -25,26 +28,40 @@ MAX_CONSECUTIVE_FAILURES, FAILURE_BACKOFF_MS = 3, 600_000
 MAX_AVOIDED_SUSPECTS = 2
 
 
-def find_suitable_nodes(state: State, spec: AddWork | Stage, config: str) -> set[str]:
-    """Return the nodes that could run an evaluation now if they were idle."""
+def find_suitable_nodes(
+    state: State, spec: AddWork | Stage, config: str, *, includes_suspect_nodes: bool = False
+) -> set[str]:
+    """Return the nodes that could run an evaluation now if they were idle.
+
+    A suspect node has only missed heartbeats. It is worth waiting for before a player is blamed for a failure.
+    """
     needs = state.resource_needs(spec)
     missing_programs = programs_missing_on_nodes(state, spec.template, config)
-    return {
-        name
-        for name, peer in state.peers.items()
-        if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None
-    }
+    suitable_nodes = set()
+    for name, peer in state.peers.items():
+        if includes_suspect_nodes and peer.status is PeerStatus.SUSPECT:
+            peer = replace(peer, status=PeerStatus.ALIVE)
+        if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None:
+            suitable_nodes.add(name)
+    return suitable_nodes
 
 
-def find_barred_nodes(state: State, item: Work, get_suitable_nodes: Callable[[], Collection[str]]) -> dict[str, str]:
-    """Return the nodes that must not get a work item now, each with the reason."""
+def find_barred_nodes(
+    state: State, item: Work, get_suitable_nodes: Callable[[bool], Collection[str]]
+) -> dict[str, str]:
+    """Return the nodes that must not get a work item now, each with the reason.
+
+    The argument of `get_suitable_nodes` is `includes_suspect_nodes`.
+    """
     if item.spec.work_type != EVALUATION:
         return {}
     test = reviews.find_two_player_test(state, item.spec.gauntlet)
     review = reviews.get_review(test)
     barred = {entry.node: f"it is excluded from the test: {entry.reason}" for entry in review.excluded}
+    is_player_failing = review.hold is not None and review.hold.kind is HoldKind.FAILING_PLAYER
     for avoided, has_failed in _iter_avoided_nodes(state, item, review):
-        if any(node not in barred and node not in avoided for node in get_suitable_nodes()):
+        waits_for_suspect_nodes = has_failed or is_player_failing
+        if any(node not in barred and node not in avoided for node in get_suitable_nodes(waits_for_suspect_nodes)):
             barred = avoided | barred
         elif has_failed and test is not None:
             barred = _bar_nodes_while_working_node_is_away(state, test, avoided) | barred

@@ -148,7 +148,7 @@ class NodeOfferCache(Generic[D]):
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
         self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
-        self._suitable: dict[tuple[str, str, Needs | None], set[str]] = {}
+        self._suitable: dict[tuple[str, str, Needs | None, bool], set[str]] = {}
 
     def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
@@ -200,10 +200,12 @@ class NodeOfferCache(Generic[D]):
         """Return the nodes that must not get this evaluation, although they may get others with the same demand."""
         spec = item.spec
 
-        def get_suitable_nodes() -> set[str]:
-            key = spec.config, spec.template, spec.needs
+        def get_suitable_nodes(includes_suspect_nodes: bool) -> set[str]:
+            key = spec.config, spec.template, spec.needs, includes_suspect_nodes
             if key not in self._suitable:
-                self._suitable[key] = find_suitable_nodes(state, spec, spec.config)
+                self._suitable[key] = find_suitable_nodes(
+                    state, spec, spec.config, includes_suspect_nodes=includes_suspect_nodes
+                )
             return self._suitable[key]
 
         return find_barred_nodes(state, item, get_suitable_nodes)

@@ -57,7 +57,7 @@ def _has_failed_only_on(item: Work, nodes: set[str]) -> bool:
 
 
 def _may_other_nodes_succeed(state: State, config: GameConfig, test: TwoPlayerTest) -> bool:
-    if not find_usable_nodes(state, config, test):
+    if not find_usable_nodes(state, config, test, includes_suspect_nodes=True):
         return False
     failing_nodes = [entry.node for entry in reviews.get_review(test).failing]
     if len(failing_nodes) < MAX_TRIED_NODES:
@@ -75,6 +75,6 @@ def select_failures_of_match(state: State, failed: list[Work]) -> list[Work]:
     if not tried_nodes or (len(failed) >= MIN_CONCLUSIVE_FAILURES and len(tried_nodes) > 1):
         return failed
     spec = failed[-1].spec
-    if find_suitable_nodes(state, spec, spec.config) <= tried_nodes:
+    if find_suitable_nodes(state, spec, spec.config, includes_suspect_nodes=True) <= tried_nodes:
         return failed
     return [item for item in failed if not _has_failed_only_on(item, tried_nodes)]

@@ -45,11 +45,16 @@ class VerdictCheck(NamedTuple):
     failure: str = ""
 
 
-def find_usable_nodes(state: State, config: GameConfig, test: TwoPlayerTest) -> set[str]:
+def find_usable_nodes(
+    state: State, config: GameConfig, test: TwoPlayerTest, *, includes_suspect_nodes: bool = False
+) -> set[str]:
     """Return the nodes that could play for a test, except those that are excluded or on which its jobs fail."""
     review = reviews.get_review(test)
     unusable = [entry.node for entry in review.excluded] + [entry.node for entry in review.failing]
-    return find_suitable_nodes(state, config.gate.stage, test.spec.config).difference(unusable)
+    suitable_nodes = find_suitable_nodes(
+        state, config.gate.stage, test.spec.config, includes_suspect_nodes=includes_suspect_nodes
+    )
+    return suitable_nodes.difference(unusable)
 
 
 def has_job_on_other_node(state: State, test: TwoPlayerTest, nodes: Sequence[str]) -> bool:
@@ -111,7 +116,7 @@ def _find_failing_player(results_by_node: dict[str, NodeResults], total: NodeRes
 def _may_player_work_elsewhere(
     state: State, config: GameConfig, test: TwoPlayerTest, doubt: Doubt, nodes_with_games: list[str]
 ) -> bool:
-    if not find_usable_nodes(state, config, test).difference(doubt.nodes):
+    if not find_usable_nodes(state, config, test, includes_suspect_nodes=True).difference(doubt.nodes):
         return False
     has_worked_somewhere = len(nodes_with_games) > len(doubt.nodes)
     if len(doubt.nodes) < MAX_TRIED_NODES or has_worked_somewhere:
@@ -179,11 +184,11 @@ def _is_second_opinion_expected(
 
 
 def _build_hold_commands(test: TwoPlayerTest, doubt: Doubt | None) -> list[Command]:
-    """Return the command that makes a test's hold match the doubt. New figures alone do not cause a write."""
+    """Return the command that makes a test's hold match the doubt."""
     name, hold = reviews.get_test_name(test), reviews.get_review(test).hold
     if doubt is None:
         return [] if hold is None else [HoldVerdict(name)]
-    nodes = doubt.nodes[:MAX_HELD_NODES]
-    if hold is not None and hold.kind is doubt.kind and hold.nodes == nodes:
+    nodes, reason = doubt.nodes[:MAX_HELD_NODES], doubt.reason[:MAX_REASON_CHARS]
+    if hold is not None and (hold.kind, hold.nodes, hold.reason) == (doubt.kind, nodes, reason):
         return []
-    return [HoldVerdict(name, doubt.kind, nodes, doubt.reason[:MAX_REASON_CHARS])]
+    return [HoldVerdict(name, doubt.kind, nodes, reason)]

@@ -18,21 +18,22 @@ SETTING = f"template/{TEMPLATE}"
 
 
 @pytest.mark.parametrize("name", sorted(templates.LATER))
-def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
+def test_a_new_placeholder_needs_a_value_or_its_feature_level(name: str) -> None:
+    level = 5 if name == "opening_seed" else 4
     argv = ("program", f"--value={{{name}}}")
     program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
     cluster = given(
-        RaiseFeatureLevel(3), change_setting(SETTING, program), change_setting("template/other", with_default)
+        RaiseFeatureLevel(level - 1), change_setting(SETTING, program), change_setting("template/other", with_default)
     )
     assert name in validate_item_against_template(cluster.state, add_work("w"))
     assert not validate_item_against_template(cluster.state, add_work("w", params={name: "1"}))
     assert not validate_item_against_template(cluster.state, add_work("w", template="other"))
-    assert name in "".join(iter_unsupported_placeholder_warnings("training", program, (), 3))
+    assert name in "".join(iter_unsupported_placeholder_warnings("training", program, (), level - 1))
     assert not [
-        *iter_unsupported_placeholder_warnings("training", program, (name,), 3),
-        *iter_unsupported_placeholder_warnings("training", program, (), 4),
+        *iter_unsupported_placeholder_warnings("training", program, (name,), level - 1),
+        *iter_unsupported_placeholder_warnings("training", program, (), level),
     ]
-    cluster.apply_steps(RaiseFeatureLevel(4))
+    cluster.apply_steps(RaiseFeatureLevel(level))
     assert not validate_item_against_template(cluster.state, add_work("w"))
 
 

@@ -183,6 +183,18 @@ def test_a_player_that_fails_everywhere_ends_the_test_without_a_winner(behavior,
     assert reason == BUILD_ERROR if behavior is fail_to_build else reason.startswith("player a cannot play")
 
 
+@pytest.mark.parametrize("bad", [fail_to_build, CRASHES], ids=["build", "crashes"])
+def test_a_player_is_not_blamed_while_the_other_node_is_briefly_unreachable(bad):
+    fleet = MixedFleet({"bad": bad, "good": STRONGER})
+    fleet.names.remove("good")
+    assert fleet.run_until(lambda: fleet.state.peers["good"].status == "suspect")
+    fleet.apply(SPRT)
+    assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=12)
+    assert fleet.list_live_jobs() == []
+    fleet.names.append("good")
+    assert fleet.finish_test(None) == ("completed", "patch")
+
+
 def test_a_candidate_is_not_promoted_because_the_champion_crashes():
     fleet = MixedFleet({"only": play_games((0, 0, 1), crashes_b=-1)})
     assert fleet.finish_gate() == "abandoned"
