@@ -156,13 +156,18 @@ def league_of(*candidates: str) -> StateMachineCluster:
 
 
 def fail_all(cluster: StateMachineCluster, error: str = "no such option --bord") -> str:
-    """Fail every evaluation until a gating match is abandoned, and return its candidate."""
+    """Fail every evaluation until a gating match is abandoned, and return its candidate.
+
+    The jobs run on the only node. A gating match would wait for that node if they failed only on an external worker.
+    """
     running = next(row.spec for row in cluster.state.gauntlets.values() if row.status == "running")
     while cluster.state.gauntlets[running.gauntlet].status == "running":
         for spec in waiting(cluster):
             while cluster.status(spec.work) == "pending":
                 name = f"c{cluster.index}"
-                cluster.advance_time(2_000, beating=("a",)).apply_steps(claim_work(name, work_types=("evaluation",)))
+                cluster.advance_time(2_000, beating=("a",)).apply_steps(
+                    claim_work(name, "a", work_types=("evaluation",))
+                )
                 live = [row.work for row in cluster.state.work.values() if row.status == "claimed"]
                 cluster.apply_steps(*(fail_job(work, "user", error) for work in live))
         cluster.apply_steps(*run_gauntlets(cluster.state))
