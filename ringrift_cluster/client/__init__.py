@@ -30,6 +30,7 @@ from ringrift_cluster.client.errors import (
 from ringrift_cluster.protocol.abtests import AbTestGames, NewAbTest
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.branches import BranchFilter, BranchStart, PopulationStart
+from ringrift_cluster.protocol.champions import ChampionHistoryQuery
 from ringrift_cluster.protocol.costs import CostQuery
 from ringrift_cluster.protocol.elo import RankingQuery
 from ringrift_cluster.protocol.fleet import MachineChange
@@ -61,6 +62,7 @@ __all__ = [
     "AsyncClient",
     "BranchFilter",
     "BranchStart",
+    "ChampionHistoryQuery",
     "Client",
     "ClientError",
     "Conflict",

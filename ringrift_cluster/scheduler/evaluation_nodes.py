@@ -1,19 +1,19 @@
 """Decides which nodes an evaluation must not run on, so that one node cannot decide a test.
 
 A node on which games fail at once is always idle, so ranking it last is not enough in a busy cluster. The item waits
-for another node instead. Only an exclusion is absolute: every other rule gives way if no other node could run the item.
+for another node instead. An exclusion is absolute. The other rules give way if no other node could run the item, or
+has played for its test.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import reviews
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.reviews import Review
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
@@ -58,39 +58,33 @@ def find_barred_nodes(
     test = reviews.find_two_player_test(state, item.spec.gauntlet)
     review = reviews.get_review(test)
     barred = {entry.node: f"it is excluded from the test: {entry.reason}" for entry in review.excluded}
-    is_player_failing = review.hold is not None and review.hold.kind is HoldKind.FAILING_PLAYER
-    for avoided, has_failed in _iter_avoided_nodes(state, item, review):
-        waits_for_suspect_nodes = has_failed or is_player_failing
-        if any(node not in barred and node not in avoided for node in get_suitable_nodes(waits_for_suspect_nodes)):
-            barred = avoided | barred
-        elif has_failed and test is not None:
-            barred = _bar_nodes_while_working_node_is_away(state, test, avoided) | barred
-    return barred
 
+    def bar_if_another_node_remains(avoided: dict[str, str], *, includes_suspect_nodes: bool) -> None:
+        if avoided and any(
+            node not in barred and node not in avoided for node in get_suitable_nodes(includes_suspect_nodes)
+        ):
+            barred.update(avoided | barred)
 
-def _iter_avoided_nodes(state: State, item: Work, review: Review) -> Iterator[tuple[dict[str, str], bool]]:
-    """Yield the groups of nodes to avoid, most important first, and whether failed jobs are the reason."""
-    if item.failed_on:
-        yield dict.fromkeys(item.failed_on, "the item has failed there, so it is retried on another node"), True
+    retry_reason = "the item has failed there, so it is retried on another node"
+    bar_if_another_node_remains(dict.fromkeys(item.failed_on, retry_reason), includes_suspect_nodes=True)
+
     failing = {
         entry.node: f"the test's last {entry.count} jobs there have failed: {entry.error}"
         for entry in review.failing
         if entry.count >= MAX_CONSECUTIVE_FAILURES and state.now_ms < entry.at_ms + FAILURE_BACKOFF_MS
     }
-    if failing:
-        yield failing, True
+    bar_if_another_node_remains(failing, includes_suspect_nodes=True)
+    if failing and test is not None and (nodes_with_games := find_nodes_with_games(state, test)):
+        # The players are known to work, so the test waits even if the nodes that played are away.
+        barred.update({node: reason for node, reason in failing.items() if node not in nodes_with_games} | barred)
+
     hold = review.hold
     if hold is not None and (hold.kind is not HoldKind.SUSPECT_NODE or len(hold.nodes) <= MAX_AVOIDED_SUSPECTS):
-        yield dict.fromkeys(hold.nodes, f"the test needs games from other nodes, because {hold.reason}"), False
+        held = dict.fromkeys(hold.nodes, f"the test needs games from other nodes, because {hold.reason}")
+        bar_if_another_node_remains(held, includes_suspect_nodes=hold.kind is HoldKind.FAILING_PLAYER)
+    return barred
 
 
-def _bar_nodes_while_working_node_is_away(
-    state: State, test: reviews.TwoPlayerTest, avoided: dict[str, str]
-) -> dict[str, str]:
-    """Return the avoided nodes that have never played for a test, if a node that has played may still come back."""
-    played = {node for node, results in reviews.get_results_by_node(state, test).items() if results.tally}
-    for node in played.difference(avoided):
-        peer = state.peers.get(node)
-        if peer is not None and not peer.left and not peer.draining:
-            return {name: reason for name, reason in avoided.items() if name not in played}
-    return {}
+def find_nodes_with_games(state: State, test: reviews.TwoPlayerTest) -> set[str]:
+    """Return the nodes whose games count toward a test."""
+    return {node for node, results in reviews.get_results_by_node(state, test).items() if node and results.tally}

@@ -7,7 +7,7 @@ from ringrift_cluster.controllers.evaluation.verdict_checks import (
     find_usable_nodes,
     has_job_on_other_node,
 )
-from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.evaluation_nodes import find_nodes_with_games, find_suitable_nodes
 from statemachine.evaluation import reviews
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS
@@ -46,9 +46,15 @@ def select_failures_of_test(state: State, config: GameConfig, test: TwoPlayerTes
         return select_failures_of_match(state, failed)
     review = reviews.get_review(test)
     failed = [item for item in failed if item.finished_at_ms >= review.withdrawn_at_ms]
-    if not failed or not _may_other_nodes_succeed(state, config, test):
-        return failed
+    if not failed:
+        return []
     bad_nodes = {entry.node for entry in review.failing} | {entry.node for entry in review.excluded}
+    nodes_with_games = find_nodes_with_games(state, test)
+    if not _may_other_nodes_succeed(state, config, test, nodes_with_games):
+        if not nodes_with_games:
+            return failed
+        # The players have worked, so a node that has never played says nothing about them.
+        bad_nodes -= nodes_with_games
     return [item for item in failed if not _has_failed_only_on(item, bad_nodes)]
 
 
@@ -56,14 +62,13 @@ def _has_failed_only_on(item: Work, nodes: set[str]) -> bool:
     return item.status is WorkStatus.FAILED and bool(item.failed_on) and nodes.issuperset(item.failed_on)
 
 
-def _may_other_nodes_succeed(state: State, config: GameConfig, test: TwoPlayerTest) -> bool:
+def _may_other_nodes_succeed(state: State, config: GameConfig, test: TwoPlayerTest, nodes_with_games: set[str]) -> bool:
     if not find_usable_nodes(state, config, test, includes_suspect_nodes=True):
         return False
     failing_nodes = [entry.node for entry in reviews.get_review(test).failing]
     if len(failing_nodes) < MAX_TRIED_NODES:
         return True
-    results_by_node = reviews.get_results_by_node(state, test)
-    has_working_node = any(results.tally and node not in failing_nodes for node, results in results_by_node.items())
+    has_working_node = bool(nodes_with_games.difference(failing_nodes))
     return has_working_node or has_job_on_other_node(state, test, failing_nodes)
 
 

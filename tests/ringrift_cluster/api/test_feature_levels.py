@@ -14,8 +14,9 @@ from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel
 from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import JoinEphemeralPeer
-from statemachine.commands.plans import ForfeitMatch, StartPlan
+from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, StartPlan
 from statemachine.commands.populations import EndRound
+from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, StartSearch
 from statemachine.commands.work import AddWork2, AddWork3
 from tests.ringrift_cluster.api.conftest import CONFIG
@@ -82,6 +83,11 @@ def test_every_gated_command_has_a_description() -> None:
         RecordRating,
         AddWork3,
         PlaceGang,
+        PinTemplate,
+        AbandonPlan,
+        ExcludeNode,
+        HoldVerdict,
+        RecheckVerdict,
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     gated = {kind for kind in COMMAND_TYPES if kind.required_level > 1}

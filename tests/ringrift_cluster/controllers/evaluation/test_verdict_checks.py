@@ -195,6 +195,21 @@ def test_a_player_is_not_blamed_while_the_other_node_is_briefly_unreachable(bad)
     assert fleet.finish_test(None) == ("completed", "patch")
 
 
+@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_a_test_outlasts_the_maintenance_of_its_only_working_node(max_attempts):
+    fleet = MixedFleet({"good": STRONGER}, max_attempts=max_attempts)
+    fleet.apply(replace(SPRT, sprt=OneSidedSprt(0, 20_000)))
+    assert fleet.run_until(fleet.count_games)
+    fleet.apply(DrainPeer("good", drain=True))
+    fleet.behaviors["bad"] = fail_to_build
+    fleet.join("bad", PeerFacts(cpu_slots=8))
+    assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=30)
+    assert fleet.list_live_jobs() == []
+    assert "drain bad" in fleet.get_alerts()["nodes_failing_tests"]
+    fleet.apply(DrainPeer("good", drain=False))
+    assert fleet.finish_test(None) == ("completed", "patch")
+
+
 def test_a_candidate_is_not_promoted_because_the_champion_crashes():
     fleet = MixedFleet({"only": play_games((0, 0, 1), crashes_b=-1)})
     assert fleet.finish_gate() == "abandoned"
