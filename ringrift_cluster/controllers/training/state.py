@@ -14,8 +14,9 @@ from statemachine.models.training_states import (
 )
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import Model
+from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
-from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.availability import find_object_store_proxy_nodes
 
 #: Number of a config's newest reachable states that are retained, so that training can fall back if one is lost.
 NEWEST_RETAINED = 2
@@ -74,12 +75,20 @@ def _can_config_resume_training(state: State, key: str) -> bool:
     return branch.taken_over is not None and state.now_ms < branch.finished_at_ms + state.retention.work_ms
 
 
+def _has_responding_holder(state: State, digest: str) -> bool:
+    """Return whether a file can be fetched now. A suspect node does not count, because its machine may be gone."""
+    artifact = state.artifacts[digest]
+    holders = (state.peers[name] for name in artifact.holders if name in state.peers)
+    is_on_alive_node = any(holder.status is PeerStatus.ALIVE for holder in holders)
+    return is_on_alive_node or bool(find_object_store_proxy_nodes(state, artifact))
+
+
 def _iter_newest_training_states_to_keep(state: State, key: str) -> Iterator[str]:
     """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
     reachable_count = 0
     for stored in list_stored_training_states(state, key):
         yield stored.digest
-        if not is_artifact_unavailable(state, stored.digest):
+        if _has_responding_holder(state, stored.digest):
             reachable_count += 1
         if reachable_count == NEWEST_RETAINED:
             return

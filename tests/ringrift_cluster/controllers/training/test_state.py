@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
+from ringrift_cluster.controllers.training.state import collect_training_states_to_retain
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
@@ -100,6 +101,21 @@ def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str
     fleet.apply(replace(STORAGE_NODE, incarnation=2))
     inputs = fleet.inputs(fleet.next_training().work)
     assert (inputs["state"], inputs["init"], fleet.state_alert()) == (states[1], models[1].digest, "")
+
+
+def test_states_that_only_a_suspect_node_holds_supersede_no_older_state() -> None:
+    fleet = StatefulPipeline(score=0)
+    fleet.train(2)
+    fleet.policies = tuple(policy for policy in fleet.policies if policy is not expire_artifacts)
+    *_, oldest, older, newest = states_of(fleet.train(4))
+    fleet.run_until(lambda: oldest not in collect_training_states_to_retain(fleet.state))
+    fleet.apply(STORAGE_NODE, AddHolder(older, "nas"), AddHolder(newest, "nas"))
+    fleet.lose(older, newest)
+    assert oldest not in collect_training_states_to_retain(fleet.state)
+
+    fleet.idle(fleet.state.timing.suspect_after_ms + 1)
+    assert fleet.state.peers["nas"].status == "suspect"
+    assert oldest in collect_training_states_to_retain(fleet.state)
 
 
 @pytest.mark.parametrize("way_out", ["retire", "remove"])
