@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from ringrift_cluster.scheduler.evaluation_nodes import has_job_on_other_node
+from statemachine.evaluation.reviews import get_review
 from statemachine.evaluation.validations import CALIBRATION_PREFIX, list_validation_items_and_next_name
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import ModelStatus
@@ -66,6 +68,8 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
     """Return whether an evaluation item is urgently needed for the decision about a candidate model."""
     gauntlet = state.gauntlets.get(item.spec.gauntlet)
     if gauntlet is not None:
+        if _waits_for_first_job_on_other_node(state, gauntlet):
+            return True
         was_resumed = gauntlet.spec.cap_games > configured_cap_games
         if was_resumed or _does_gating_match_have_minimum_jobs(state, gauntlet, item):
             return False
@@ -74,6 +78,12 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
         if model is not None and model.status is ModelStatus.CANDIDATE:
             return True
     return item.work.startswith(CALIBRATION_PREFIX)
+
+
+def _waits_for_first_job_on_other_node(state: State, gauntlet: Gauntlet) -> bool:
+    """Return whether a verdict needs games from another node, and no such node is playing yet."""
+    hold = get_review(gauntlet).hold
+    return hold is not None and not has_job_on_other_node(state, gauntlet, hold.nodes)
 
 
 def _does_gating_match_have_minimum_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:

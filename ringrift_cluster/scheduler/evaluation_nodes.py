@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import reviews
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.work import Work
+from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import HoldKind
@@ -83,6 +83,12 @@ def find_barred_nodes(
         held = dict.fromkeys(hold.nodes, f"the test needs games from other nodes, because {hold.reason}")
         bar_if_another_node_remains(held, includes_suspect_nodes=hold.kind is HoldKind.FAILING_PLAYER)
     return barred
+
+
+def has_job_on_other_node(state: State, test: reviews.TwoPlayerTest, nodes: Collection[str]) -> bool:
+    """Return whether a job of a test is starting or running on a node that is not among `nodes`."""
+    items = (state.work[name] for name in state.index.gauntlet_work.get(reviews.get_test_name(test), ()))
+    return any(item.status in LIVE_WORK and state.jobs[item.job].peer not in nodes for item in items)
 
 
 def find_nodes_with_games(state: State, test: reviews.TwoPlayerTest) -> set[str]:

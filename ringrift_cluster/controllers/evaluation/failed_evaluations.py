@@ -5,9 +5,12 @@ from __future__ import annotations
 from ringrift_cluster.controllers.evaluation.verdict_checks import (
     MAX_TRIED_NODES,
     find_usable_nodes,
+)
+from ringrift_cluster.scheduler.evaluation_nodes import (
+    find_nodes_with_games,
+    find_suitable_nodes,
     has_job_on_other_node,
 )
-from ringrift_cluster.scheduler.evaluation_nodes import find_nodes_with_games, find_suitable_nodes
 from statemachine.evaluation import reviews
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS

@@ -27,7 +27,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     list_evaluations_of_match,
     rated_player_name,
 )
-from ringrift_cluster.controllers.evaluation.verdict_checks import check_nodes_of_test
+from ringrift_cluster.controllers.evaluation.verdict_checks import VerdictCheck, check_nodes_of_test
 from ringrift_cluster.controllers.work_items import is_artifact_lost
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
@@ -71,8 +71,21 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     check = check_nodes_of_test(state, config, test, decide, test.spec.cap_games)
     if check.failure:
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, check.failure)]
-    if check.commands:
+    if not check.may_conclude and not check.may_queue and check.commands:
         return [*check.commands]
+    return [*check.commands, *_conclude_or_continue(state, config, test, seat_calibration, check, urgent=urgent)]
+
+
+def _conclude_or_continue(
+    state: State,
+    config: GameConfig,
+    test: Gauntlet,
+    seat_calibration: calibration.Calibration | None,
+    check: VerdictCheck,
+    *,
+    urgent: bool,
+) -> list[Command]:
+    calibration_sample = seat_calibration.self_play_sample if seat_calibration else None
     sprt_result = sprt.evaluate_sprt(test, calibration_sample)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
     if is_calibrating or not sprt_result.verdict:
@@ -95,7 +108,7 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     if not check.may_queue:
         return []
     cancellations = openings.cancel_items_beyond_end_of_book(state, name)
-    return cancellations or _queue_evaluations(state, config, test, urgent=urgent)
+    return cancellations or _queue_evaluations(state, config, test, urgent=urgent, is_held=not check.may_conclude)
 
 
 def is_book_of_gauntlet_exhausted(state: State, config: GameConfig, test: Gauntlet) -> bool:
@@ -151,7 +164,9 @@ def _describe_player_whose_file_is_lost(state: State, test: Gauntlet) -> str:
     return ""
 
 
-def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
+def _queue_evaluations(
+    state: State, config: GameConfig, test: Gauntlet, *, urgent: bool, is_held: bool
+) -> list[Command]:
     spec = test.spec
     items = list_evaluations_of_match(state, spec.gauntlet)
     tolerated_count = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS)
@@ -167,7 +182,8 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     if games <= 0:
         # The verdict waits for other nodes.
         games = concurrency.count_games_in_full_size_job(config)
-    priority = None if urgent else get_rating_game_priority(config)
+    # At a low priority, a second opinion would starve if the only free node is the one that has already played.
+    priority = None if urgent or is_held else get_rating_game_priority(config)
     pairing = Pairing(
         spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
     )

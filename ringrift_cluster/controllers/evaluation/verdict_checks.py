@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes, has_job_on_other_node
 from statemachine.commands import Command
 from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdict
 from statemachine.evaluation import reviews
@@ -18,7 +18,6 @@ from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import Plan
-from statemachine.schema.work import LIVE_WORK
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
@@ -30,7 +29,7 @@ CONFIRMATION_TIMEOUT_MS = 900_000
 MIN_GAMES_OF_FAILING_PLAYER = 16
 #: A player that has failed on this many nodes, and worked on none, is not tried on the remaining nodes.
 MAX_TRIED_NODES = 5
-#: An SPRT whose verdict depends on a suspect node may play this multiple of its game limit.
+#: An SPRT whose verdict depends on a single or suspect node may play this multiple of its game limit.
 MAX_GAME_LIMIT_FACTOR = 2
 MAX_REASON_CHARS = 256
 
@@ -55,12 +54,6 @@ def find_usable_nodes(
         state, config.gate.stage, test.spec.config, includes_suspect_nodes=includes_suspect_nodes
     )
     return suitable_nodes.difference(unusable)
-
-
-def has_job_on_other_node(state: State, test: TwoPlayerTest, nodes: Sequence[str]) -> bool:
-    """Return whether a job of a test is starting or running on a node that is not among `nodes`."""
-    items = (state.work[name] for name in state.index.gauntlet_work.get(reviews.get_test_name(test), ()))
-    return any(item.status in LIVE_WORK and state.jobs[item.job].peer not in nodes for item in items)
 
 
 def check_nodes_of_test(
@@ -138,8 +131,8 @@ def _find_doubt_about_results(
     if games >= game_limit:
         if doubt is None or doubt.kind is HoldKind.CONFLICTING_NODES:
             return doubt
-        # The games that are played to check a suspect must not bring about its verdict by reaching the limit.
-        may_continue = doubt.kind is HoldKind.SUSPECT_NODE and games < MAX_GAME_LIMIT_FACTOR * game_limit
+        # The games that are played during a hold must not bring about the doubtful verdict by reaching the limit.
+        may_continue = games < MAX_GAME_LIMIT_FACTOR * game_limit
         return doubt if may_continue and _has_sprt_chosen_player(test, decide(total)) else None
     if doubt is None and 2 * games >= game_limit:
         # A test that ends at its limit must get its second opinion before then.

@@ -116,30 +116,19 @@ def test_user_work_with_a_higher_priority_runs_before_a_gating_match() -> None:
     fleet.apply(ReportJob("mine.1", fleet.list_live_jobs()[0].fence, "running"))
 
 
-def confirm_on_another_node(fleet: Fleet, *, finished_job: Job, slow_job: Job) -> None:
-    """Finish one more job of the gating match, since the games of a single node do not decide it."""
-    for _ in range(5):
-        for job in fleet.list_live_jobs():
-            if job.job == slow_job.job:
-                continue
-            fleet.finish_job(job)
-            if job.work.startswith("gauntlet") and job.peer != finished_job.peer:
-                settle(fleet)
-                return
-        settle(fleet)
-    pytest.fail("no other node got a job of the gating match")
-
-
 def test_matches_that_cannot_change_a_verdict_any_more_end_with_it() -> None:
     fleet = one_config(peers=4)
     first, second = until_tested(fleet)
     fleet.finish_job(first)
     settle(fleet)
-    confirm_on_another_node(fleet, finished_job=first, slow_job=second)
+    (third,) = (job for job in fleet.list_live_jobs() if job.work.startswith("gauntlet") and job.job != second.job)
+    # The games of a single node do not decide the match.
+    fleet.finish_job(second)
+    settle(fleet)
     test = fleet.state.gauntlets[fleet.state.work[first.work].spec.gauntlet]
     assert test.status is GauntletStatus.ACCEPTED
-    assert fleet.state.work[second.work].status is WorkStatus.CANCELLED
-    assert fleet.state.jobs[second.job].desired == "stop"
+    assert fleet.state.work[third.work].status is WorkStatus.CANCELLED
+    assert fleet.state.jobs[third.job].desired == "stop"
 
 
 @pytest.mark.parametrize("step", ["validation", "gauntlet"])
@@ -160,8 +149,11 @@ def test_a_verdict_does_not_wait_for_a_machine_that_has_fallen_silent(step: str)
     assert again.peer != silent
     fleet.finish_job(again)
     settle(fleet)
-    if step == "gauntlet":
-        confirm_on_another_node(fleet, finished_job=again, slow_job=matches[0])
+    # The games of a single node do not decide a gating match.
+    for job in fleet.list_live_jobs():
+        if job.peer != silent and job.work.startswith(step):
+            fleet.finish_job(job)
+    settle(fleet)
     assert fleet.state.work[matches[0].work].status is WorkStatus.CANCELLED
 
 

@@ -29,7 +29,9 @@ def watches(fleet: Fleet) -> list[str]:
 
 def weak_once(fleet: Fleet) -> str:
     """Run until the first promoted model is rolled back to the untrained model, and return the model that lost."""
-    while not rollbacks(fleet):
+    for _ in range(100):
+        if rollbacks(fleet):
+            break
         fleet.run_round()
     return rollbacks(fleet)[0].detail["previous"]
 
@@ -38,7 +40,7 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     fleet = Fleet(peers=WIDE, score=lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 3)
     loser = weak_once(fleet)
     (event,) = rollbacks(fleet)
-    assert {50, 200} <= numbers_in(event.detail["reason"])
+    assert {100, 400} <= numbers_in(event.detail["reason"])
     assert f"watch-{KEY}-g1-" in event.detail["reason"]
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert "rolled_back" in [alarm.kind for alarm in active_alarms(fleet.state)]

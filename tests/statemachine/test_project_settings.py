@@ -1,0 +1,22 @@
+"""A project's settings identify the builds of its code versions."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from tests.support.state_machine import digest_of
+
+PLAIN = ProjectVersion(digest_of("code"))
+EMBEDDING = replace(PLAIN, model_build=("make",))
+
+
+def test_the_commands_for_a_model_are_part_of_a_build():
+    assert PLAIN.has_same_build(replace(PLAIN, commit="abc"))
+    assert not PLAIN.has_same_build(EMBEDDING)
+
+
+def test_a_project_embeds_models_if_any_version_does():
+    older = replace(EMBEDDING, digest=digest_of("older code"))
+    assert not ProjectVersions(versions=(PLAIN,), selected=PLAIN.digest).embeds_models
+    assert ProjectVersions(versions=(older, PLAIN), selected=PLAIN.digest).embeds_models
