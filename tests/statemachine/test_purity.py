@@ -20,11 +20,12 @@ pytestmark = pytest.mark.many_cases
 ROOT = Path(statemachine.__file__).parent
 #: All modules except the one that only resolves module aliases.
 MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.py")
-#: These modules may use floats, because ratings, SPRT values and reader wait times are never stored.
+#: These modules may use floats, because ratings, test statistics and reader wait times are never stored.
 FLOAT_MODULES = {
     "deviations.py",
     "elo.py",
     "likelihood.py",
+    "node_comparison.py",
     "sprt.py",
     "samples.py",
     "replica.py",
