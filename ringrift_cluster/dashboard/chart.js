@@ -82,17 +82,21 @@ export const machineHoursAxis = (unit) => ({
   end: unit,
 });
 
+const MAX_STEPS = 1000;
+
 /**
  * Return the points in the visible range. To bound the drawing time, each pixel column of a line keeps only its last
- * point. A `stepped` line keeps every point, because even a short step is part of its history.
+ * point, and its ringed points. A `stepped` line of up to `MAX_STEPS` points keeps them all, because even a short step
+ * is part of its history.
  */
 function visiblePoints(points, x, from, to, stepped) {
+  const keepsAllPoints = stepped && points.length <= MAX_STEPS;
   const pointByPixel = new Map();
   let precedingPoint = null;
   for (const point of points) {
     if (point.x < from) precedingPoint = point;
     else if (point.x <= to) {
-      const pixel = stepped ? pointByPixel.size : Math.round(x(point.x));
+      const pixel = keepsAllPoints || point.ringed ? `point ${pointByPixel.size}` : Math.round(x(point.x));
       pointByPixel.set(pixel, pointByPixel.get(pixel)?.gap ? { ...point, gap: true } : point);
     }
   }
