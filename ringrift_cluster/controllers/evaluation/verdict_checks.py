@@ -79,6 +79,9 @@ def check_nodes_of_test(
         doubt = _find_doubt_about_results(config, test, comparison, total, decide, game_limit)
         if doubt is not None and doubt.kind is HoldKind.CONFLICTING_NODES:
             may_queue = _can_more_games_settle_conflict(state, config, test, doubt, comparison, decide)
+            if not may_queue and _has_gating_match_waited_too_long(state, test):
+                failure = f"{' and '.join(doubt.nodes)} cannot be told apart: {doubt.reason}"
+                return VerdictCheck(may_conclude=False, may_queue=False, failure=failure)
         elif doubt is not None and not _is_second_opinion_expected(state, config, test, doubt, total):
             if decide(total):
                 return VerdictCheck()
@@ -157,6 +160,14 @@ def _can_more_games_settle_conflict(
         if node in usable_nodes and not decide(comparison.sum_results_without(other_node)):
             return True
     return False
+
+
+def _has_gating_match_waited_too_long(state: State, test: TwoPlayerTest) -> bool:
+    """Return whether a gating match should stop blocking training. An A/B test blocks nothing, so it keeps waiting."""
+    hold = reviews.get_review(test).hold
+    if isinstance(test, Plan) or hold is None or hold.kind is not HoldKind.CONFLICTING_NODES:
+        return False
+    return state.now_ms >= hold.since_ms + CONFIRMATION_TIMEOUT_MS
 
 
 def _is_second_opinion_expected(

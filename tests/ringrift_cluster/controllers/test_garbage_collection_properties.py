@@ -35,7 +35,13 @@ class History(Fleet):
 
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
-        super().__init__(peers=3, slots=2, score=lambda work: rng.choice((1, 3, 4)))
+
+        def score(work: str) -> int:
+            # All jobs of a match get one score, or the match would wait because its nodes disagree.
+            match_name, _, _ = work.rpartition("-")
+            return random.Random(f"{seed} {match_name}").choice((1, 3, 4))
+
+        super().__init__(peers=3, slots=2, score=score)
         self.policies = [policy for policy in self.policies if policy is not expire_artifacts]
         for key, config in self.state.configs().items():
             training = replace(config.training, window_games=800, window_growth_percent=rng.choice((0, 20)))

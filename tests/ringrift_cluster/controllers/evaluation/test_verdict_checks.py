@@ -261,6 +261,18 @@ def test_two_nodes_that_disagree_wait_for_a_third():
     assert fleet.finish_test(None) == ("completed", "patch")
 
 
+def test_a_gate_whose_two_nodes_disagree_is_abandoned_after_a_while():
+    fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": STRONGER})
+    fleet.add_models()
+    assert not fleet.run_until(lambda: any(test.finished_at_ms for test in fleet.state.gauntlets.values()), rounds=100)
+    for _ in range(CONFIRMATION_TIMEOUT_MS // 2_000):
+        fleet.send_heartbeats(2_000)
+    fleet.run_policies()
+    assert [test.status for test in fleet.state.gauntlets.values()] == ["abandoned"]
+    assert fleet.state.models[CANDIDATE].status == "candidate"
+    assert "failed_tests" in fleet.get_alerts()
+
+
 @pytest.mark.parametrize(("crashes", "is_decided"), [(0, True), (1, False)])
 def test_a_verdict_waits_for_a_busy_node_only_for_a_while_unless_players_crash(crashes, is_decided):
     fleet = MixedFleet({"bad": play_games((1, 2, 3), crashes_b=crashes)})

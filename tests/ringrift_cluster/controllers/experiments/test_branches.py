@@ -30,9 +30,9 @@ SLOW = f"{GAME}.slow"
 CHANGES = {"training.stage.params.learning_rate": '"3e-4"'}
 
 
-def learning(*specs, peers=4):
+def learning(*specs, peers=4, slots=1):
     """Build a fleet whose game configs have champions, and start branches of one config."""
-    fleet = Fleet(peers=peers)
+    fleet = Fleet(peers=peers, slots=slots)
     while len(fleet.state.index.champions) < 3 or fleet.state.totals[GAME].games == 0:
         fleet.run_round()
     (done,) = fleet.apply(StartBranches(specs))
@@ -41,7 +41,8 @@ def learning(*specs, peers=4):
 
 
 def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
-    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
+    # On several nodes, the counts would also depend on which gating matches wait for a second node.
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES), peers=1, slots=4)
     begin = {key: fleet.state.totals[key] for key in (GAME, SLOW)}
     jobs = Counter()
     for _ in range(150):
