@@ -98,7 +98,9 @@ class TrainingOracle:
                 parent, promoted_state = state.branches[key].spec.parent, self._promoted_states.pop(key, None)
                 # A promotion replaces the model from which the branch continues until it has a state of its own.
                 self._lines[key][0] = self._state_of(state.branches[key].model)
-                self._lines[parent] = [digest for digest in self._lines[parent] if digest != promoted_state]
+                # Only the promotion's own entry goes. The models that the parent has trained since then remain.
+                if promoted_state in self._lines[parent]:
+                    self._lines[parent].remove(promoted_state)
 
     def _observe_result(self, result: CompleteJob) -> None:
         """Judge a training job only if its result is accepted, because cancelling a wrong start does no harm."""
@@ -121,3 +123,6 @@ class TrainingOracle:
             elif output.digest in state.models:
                 self.models_by_state[self._state_of(output.digest)] = output.digest
                 self.trained_at_ms[job.config] = self._world.now_ms
+                # The model of a stopped job has no state of its own, so it carries a promoted state forward.
+                if self._state_of(output.digest) in self._promoted_states.values():
+                    self._lines[job.config].append(self._state_of(output.digest))
