@@ -137,7 +137,7 @@ REFEREE = """
 import json, os, pathlib, sys, time
 seen = {side: pathlib.Path(tree, "engine").read_text() for side, tree in zip("ab", sys.argv[1:])}
 while not os.path.exists(sys.argv[3]):
-    time.sleep(0.02)
+    time.sleep(0.02)  # The test creates this file to end the job.
 pathlib.Path(os.environ["RINGRIFT_JOB_DIR"], "result.json").write_text(json.dumps({"metrics": seen}))
 """
 
