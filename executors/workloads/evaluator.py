@@ -9,7 +9,7 @@ from typing import Generic, Protocol, runtime_checkable
 
 import numpy as np
 
-from executors.workloads.games.base import Array, Game, S
+from executors.workloads.games.base import Array, Game, HashedObservationGame, S
 
 IMPOSSIBLE = np.float32(-1e9)
 #: Maximum size of the logits in an evaluator's cache.
@@ -56,6 +56,7 @@ class Evaluator(Generic[S]):
         self.foresight = foresight
         self.overlaps = isinstance(network, AsyncNetwork)
         self._submit = network.submit if isinstance(network, AsyncNetwork) else partial(partial, network)
+        self._observe_and_identify = game.observe_and_identify if isinstance(game, HashedObservationGame) else None
         # A GPU plays many more games at a time, and the cache must outlast one ply of all of them.
         places = min(self.PLACES * (16 if self.overlaps else 1), CACHE_BYTES // (4 * game.actions))
         places = 1 << (places.bit_length() - 1)
@@ -73,6 +74,10 @@ class Evaluator(Generic[S]):
         """Start to evaluate positions, and return a function that waits for the evaluation."""
         game = self.game
         possible = game.legal(state)
+        if self._observe_and_identify is None:
+            observations, identity = None, game.identity(state)
+        else:
+            observations, identity = self._observe_and_identify(state, possible)
         certain = game.done(state)
         scores = game.scores(state)
         if self.foresight:
@@ -83,7 +88,7 @@ class Evaluator(Generic[S]):
             certain = certain | won
         logits = np.zeros(possible.shape, np.float32)
         undecided = np.flatnonzero(~certain)
-        identity = game.identity(state)[undecided]
+        identity = identity[undecided]
         slots = (identity & np.uint64(len(self._filled) - 1)).astype(np.int64)
         logits[undecided], scores[undecided] = self._logits.take(slots, 0), self._scores.take(slots, 0)
         missing = np.flatnonzero((self._identities[slots] != identity) | ~self._filled[slots])
@@ -91,12 +96,13 @@ class Evaluator(Generic[S]):
             return partial(Evaluation, np.where(possible, logits, IMPOSSIBLE), scores)
         new_identities, first_rows, inverse = np.unique(identity[missing], return_index=True, return_inverse=True)
         rows, new_slots = undecided[missing], slots[missing[first_rows]]
-        uncached = state.take(rows[first_rows])
-        outputs = self._submit(game.observe(uncached))
+        uncached = rows[first_rows]
+        outputs = self._submit(game.observe(state.take(uncached)) if observations is None else observations[uncached])
+        movers = game.mover(state)[uncached]
 
         def result() -> Evaluation:
             new_logits, relative_scores = outputs()
-            by_seat = relative_scores[np.arange(len(new_slots))[:, None], self._turns.take(game.mover(uncached), 0)]
+            by_seat = relative_scores[np.arange(len(new_slots))[:, None], self._turns.take(movers, 0)]
             logits[rows], scores[rows] = new_logits.take(inverse, 0), by_seat.take(inverse, 0)
             self._identities[new_slots], self._filled[new_slots] = new_identities, True
             self._logits[new_slots], self._scores[new_slots] = new_logits, by_seat

@@ -152,4 +152,13 @@ class LineGame(Game[Any], Protocol):
         ...
 
 
+@runtime_checkable
+class HashedObservationGame(Protocol):
+    """A game that computes `Game.identity` from the observations, so that a search should build them only once."""
+
+    def observe_and_identify(self, state: Any, legal: Array) -> tuple[Array, Array]:
+        """Return the results of `Game.observe` and `Game.identity`. ``legal`` is the result of `Game.legal`."""
+        ...
+
+
 AnyGame = Game[Any]

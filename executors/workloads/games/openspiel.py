@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
+from operator import methodcaller
 from typing import Any
 
 import numpy as np
@@ -14,6 +15,9 @@ from executors.engines import openspiel_rules
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import Array, State, Symmetry
 from executors.workloads.games.symmetries import discover_symmetries
+
+#: The bits of the float16 number 1.
+_ONE = np.uint16(0x3C00)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +29,7 @@ class OpenSpielState(State):
     - ``mover``, int64 [batch]: the seat of the player to move, or 0 if the game is over.
     - ``done``, bool [batch]: whether the game is over.
     - ``passed``, bool [batch]: whether the last action was not a cell of the board, such as a pass.
+    - ``ply``, int64 [batch]: the number of actions that have been played.
     """
 
     states: Array
@@ -32,6 +37,7 @@ class OpenSpielState(State):
     mover: Array
     done: Array
     passed: Array
+    ply: Array
 
 
 class OpenSpielGame:
@@ -70,18 +76,26 @@ class OpenSpielGame:
         self.planes = self.tensor_planes + 2 * (self.actions_per_cell == 1) + 1 + self.players
         self.preference = np.ones(self.actions)
         self._hash_keys = np.random.default_rng(0).integers(2**64, size=self.planes * self.cells, dtype=np.uint64)
+        # A search spends most of its own time in these calls, so the wrapper of OpenSpiel's C++ observer is skipped.
+        self._fill_tensor = getattr(self._observer, "_observation", self._observer).set_from
 
     @cached_property
     def symmetries(self) -> tuple[Symmetry, ...]:
         return discover_symmetries(self)
 
     def start(self, count: int) -> OpenSpielState:
-        return self._build_state_batch([self._game.new_initial_state()] * count, np.zeros(count, np.bool_))
+        initial = self._game.new_initial_state()
+        plies = np.full(count, initial.move_number(), np.int64)
+        return self._build_state_batch([initial] * count, np.zeros(count, np.bool_), plies)
 
     def legal(self, state: OpenSpielState) -> Array:
         counts = np.fromiter(map(len, state.choices), np.int64, len(state.choices))
         mask = np.zeros((len(counts), self.actions), np.bool_)
-        mask[np.arange(len(counts)).repeat(counts), np.fromiter(chain.from_iterable(state.choices), np.int64)] = True
+        if self.actions <= 256:  # Converting a list to bytes is several times faster than iterating over it.
+            actions = np.frombuffer(b"".join(map(bytes, state.choices)), np.uint8)
+        else:
+            actions = np.fromiter(chain.from_iterable(state.choices), np.int64)
+        mask[np.arange(len(counts)).repeat(counts), actions] = True
         return mask
 
     def winning(self, state: OpenSpielState) -> Array:
@@ -94,33 +108,20 @@ class OpenSpielGame:
         return mask
 
     def step(self, state: OpenSpielState, action: Array) -> OpenSpielState:
-        moves = zip(state.states, state.done.tolist(), action.tolist(), strict=True)
+        moves = zip(state.states.tolist(), state.done.tolist(), action.tolist(), strict=True)
         children = [position if done else position.child(move) for position, done, move in moves]
-        return self._build_state_batch(children, action >= self.cells)
+        return self._build_state_batch(children, action >= self.cells, state.ply + ~state.done)
 
     def observe(self, state: OpenSpielState) -> Array:
-        count = len(state.states)
-        planes = np.zeros((count, self.planes, self.cells), np.float32)
-        flat, observer = planes.reshape(count, self.planes * self.cells), self._observer
-        size = len(observer.tensor)
-        for row, (position, mover) in enumerate(zip(state.states, state.mover.tolist(), strict=True)):
-            observer.set_from(position, mover)
-            flat[row, :size] = observer.tensor
-        if self.actions_per_cell == 1:
-            planes[:, self.tensor_planes] = self.legal(state)[:, : self.cells]
-            planes[:, self.tensor_planes + 1] = state.passed[:, None]
-        plies = np.array([position.move_number() for position in state.states], np.float32)
-        planes[:, -1 - self.players] = plies[:, None] / self.longest
-        planes[np.arange(count), state.mover - self.players] = 1
-        return planes.astype(np.float16).reshape(count, self.planes, self.height, self.width)
+        return self._build_observations(state, self.legal(state))
 
     def identity(self, state: OpenSpielState) -> Array:
         """Hash the observations, because the network cannot tell positions with equal observations apart."""
-        bits = self.observe(state).view(np.uint16).reshape(-1, len(self._hash_keys))
-        sums: Array = bits.astype(np.uint64) @ self._hash_keys
-        # The low bits of a float16 are usually 0, and the search indexes its cache with the low bits of the hash.
-        sums ^= sums >> np.uint64(32)
-        return sums
+        return self._hash_observations(self.observe(state))
+
+    def observe_and_identify(self, state: OpenSpielState, legal: Array) -> tuple[Array, Array]:
+        observations = self._build_observations(state, legal)
+        return observations, self._hash_observations(observations)
 
     def mover(self, state: OpenSpielState) -> Array:
         return state.mover
@@ -136,14 +137,54 @@ class OpenSpielGame:
                 scores[row] = _convert_returns_to_scores(state.states[row].returns())
         return scores
 
-    def _build_state_batch(self, states: Sequence[Any], passed: Array) -> OpenSpielState:
+    def _build_state_batch(self, states: Sequence[Any], passed: Array, ply: Array) -> OpenSpielState:
         count = len(states)
-        choices = [position.legal_actions() if position.move_number() < self.longest else [] for position in states]
-        done = np.fromiter((not actions for actions in choices), np.bool_, count)
-        mover = np.fromiter((position.current_player() for position in states), np.int64, count)
+        choices = list(map(methodcaller("legal_actions"), states))
+        for row in np.flatnonzero(ply >= self.longest):
+            choices[row] = []
+        done = np.fromiter(map(len, choices), np.int64, count) == 0
+        mover = np.fromiter(map(methodcaller("current_player"), states), np.int64, count) * ~done
         return OpenSpielState(
-            np.fromiter(states, object, count), np.fromiter(choices, object, count), mover * ~done, done, passed
+            np.fromiter(states, object, count), np.fromiter(choices, object, count), mover, done, passed, ply
         )
+
+    def _build_observations(self, state: OpenSpielState, legal: Array) -> Array:
+        """Assemble the planes as the bits of float16 numbers, because NumPy converts to float16 slowly."""
+        count = len(state.states)
+        planes = np.zeros((count, self.planes, self.cells), np.uint16)
+        planes[:, : self.tensor_planes] = _convert_to_float16_bits(self._read_tensors(state))
+        if self.actions_per_cell == 1:
+            planes[:, self.tensor_planes] = legal[:, : self.cells] * _ONE
+            planes[:, self.tensor_planes + 1] = state.passed[:, None] * _ONE
+        progress = state.ply.astype(np.float32) / self.longest
+        planes[:, -1 - self.players] = progress.astype(np.float16).view(np.uint16)[:, None]
+        planes[np.arange(count), state.mover - self.players] = _ONE
+        return planes.view(np.float16).reshape(count, self.planes, self.height, self.width)
+
+    def _read_tensors(self, state: OpenSpielState) -> Array:
+        """Return OpenSpiel's observation tensors for the players to move, [batch, tensor planes, cells]."""
+        fill_tensor, observer = self._fill_tensor, self._observer
+        tensors = []
+        for position, mover in zip(state.states.tolist(), state.mover.tolist(), strict=True):
+            fill_tensor(position, mover)
+            tensors.append(observer.tensor.tobytes())
+        values = np.frombuffer(b"".join(tensors), observer.tensor.dtype)
+        return values.reshape(len(tensors), self.tensor_planes, self.cells)
+
+    def _hash_observations(self, observations: Array) -> Array:
+        bits = observations.view(np.uint16).reshape(-1, len(self._hash_keys))
+        sums: Array = np.einsum("ij,j->i", bits, self._hash_keys)
+        # The low bits of a float16 are usually 0, and the search indexes its cache with the low bits of the hash.
+        sums ^= sums >> np.uint64(32)
+        return sums
+
+
+def _convert_to_float16_bits(values: Array) -> Array:
+    is_one = values == 1
+    if np.count_nonzero(is_one) == np.count_nonzero(values != 0):
+        bits: Array = is_one * _ONE
+        return bits
+    return values.astype(np.float32).astype(np.float16).view(np.uint16)
 
 
 def _convert_returns_to_scores(returns: Sequence[float]) -> Array:
