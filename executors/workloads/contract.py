@@ -112,12 +112,17 @@ class Job:
     _reported_at: float | None = None
 
     @classmethod
+    def locate(cls, job_dir: Path | None) -> Job:
+        """Return the job for a value of ``--job-dir``, without changing its directory."""
+        return cls(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
+
+    @classmethod
     def open(cls, job_dir: Path | None) -> Job:
         """Prepare the job directory: clear the previous attempt's progress and result, but keep its checkpoint.
 
         Raises WorkloadError if the directory is not writable.
         """
-        job = cls(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
+        job = cls.locate(job_dir)
         try:
             job.out.mkdir(parents=True, exist_ok=True)
             job.checkpoint.mkdir(exist_ok=True)

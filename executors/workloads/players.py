@@ -99,7 +99,7 @@ def add_engine_arguments(parser: argparse.ArgumentParser, *, simulations: int, t
 def engine(
     name: str,
     game: AnyGame,
-    model: Path | NetSpec,
+    model: Path | NetSpec | Network,
     generator: np.random.Generator,
     chosen: argparse.Namespace,
     *,
@@ -108,12 +108,12 @@ def engine(
 ) -> Engine[State]:
     """Build an engine. Without ``explore``, a search plays greedily. ``weights`` configure the heuristic engine.
 
-    ``model`` is a model file, or the spec of an untrained network to create from the seed. Raises WorkloadError if the
-    engine needs a network and it cannot be loaded.
+    ``model`` is a model file, the spec of an untrained network to create from the seed, or a loaded network. Raises
+    WorkloadError if the engine needs a network and it cannot be loaded.
     """
     if name in BASELINES:
         return Random(game, generator) if name == "random" else Heuristic(game, generator, weights)
-    infer = network(model, game, chosen)
+    infer = model if callable(model) else network(model, game, chosen)
     if name == "policy-only":
         return PolicyOnly(game, infer, generator, chosen.temperature)
     return search_engine(game, infer, generator if explore else None, chosen)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
 
+from executors.engines.names import BASELINES
 from executors.storage.durable_files import write_atomically
-from executors.workloads import games, players, shards
+from executors.workloads import devices, games, players, search_processes, shards
 from executors.workloads.contract import (
     EXIT_OK,
     Arguments,
@@ -22,6 +26,7 @@ from executors.workloads.contract import (
     whole,
 )
 from executors.workloads.engines import NAMES, Decision, Engine, Weights, sample
+from executors.workloads.evaluator import Network
 from executors.workloads.games.base import AnyGame, Array, State
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 from executors.workloads.recorder import (  # noqa: F401 - 0.3.0 exported these
@@ -31,10 +36,29 @@ from executors.workloads.recorder import (  # noqa: F401 - 0.3.0 exported these
     targets,
 )
 from executors.workloads.shards import Positions  # noqa: F401 - 0.3.0 exported it
+from executors.workloads.shared_network import Message, MessageKind
 
 PLAY, OPENINGS, SEATS = 0, 1, 2
+STREAMS_PER_PROCESS = 3
 #: Modes with several engines: MIXED picks a random engine for each game, and DIVERSE picks one for each seat.
 MIXED, DIVERSE = "mixed", "diverse"
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """The part of a job that one of its search processes plays. By default, it is the whole job."""
+
+    index: int = 0
+    processes: int = 1
+
+    def list_game_numbers(self, job_games: int) -> range:
+        return search_processes.split_games(job_games, self.processes)[self.index]
+
+    def create_generator(self, seed: int, stream: int) -> np.random.Generator:
+        return players.generator(seed, stream + STREAMS_PER_PROCESS * self.index)
+
+    def name_shard(self, earlier_shards: int) -> str:
+        return f"games-{earlier_shards * self.processes + self.index:05d}.npz"
 
 
 class Seating:
@@ -129,20 +153,33 @@ def parser() -> Arguments:
     arg_parser.add_argument(
         "--blocks", type=whole(0, MAX_BLOCKS), default=1, help="number of residual blocks; ignored with --model"
     )
-    arg_parser.add_argument("--batch", type=whole(1, 8192), default=64, help="number of games played concurrently")
+    arg_parser.add_argument(
+        "--batch", type=whole(1, 8192), default=64, help="number of games that each search process plays concurrently"
+    )
+    arg_parser.add_argument(
+        "--processes",
+        type=whole(1, search_processes.MAX_PROCESSES),
+        help="number of search processes, which share one network "
+        "(default: on a GPU, enough to use the job's CPU slots; otherwise 1)",
+    )
     arg_parser.add_argument(
         "--opening-plies", type=whole(0, 64), default=4, help="maximum number of random opening plies"
     )
     arg_parser.add_argument(
-        "--shard-games", type=whole(1), default=1024, help="minimum number of games in each shard except the last"
+        "--shard-games",
+        type=whole(1),
+        default=1024,
+        help="minimum number of games in each shard except the last of a search process",
     )
     players.add_engine_arguments(arg_parser, simulations=32, temperature=1.0)
     return arg_parser
 
 
-def seat(name: str, game: AnyGame, model: Path | NetSpec, chosen: argparse.Namespace) -> Seating:
+def seat(
+    name: str, game: AnyGame, model: Path | NetSpec | Network, chosen: argparse.Namespace, share: Share = Share()
+) -> Seating:
     """Create the engines for a job. In the mixed and diverse modes, assign them randomly to games or seats."""
-    generator = players.generator(chosen.seed, PLAY)
+    generator = share.create_generator(chosen.seed, PLAY)
     names = NAMES if name in (MIXED, DIVERSE) else (name,)
     weights = players.read_weights(chosen.weights) if chosen.weights else Weights()
     if weights is None:
@@ -153,56 +190,115 @@ def seat(name: str, game: AnyGame, model: Path | NetSpec, chosen: argparse.Names
     ]
     if len(engines) == 1:
         return Seating(game, engines)
-    seats = players.generator(chosen.seed, SEATS).integers(len(names), size=(chosen.games, game.players))
+    game_count = len(share.list_game_numbers(chosen.games))
+    seats = share.create_generator(chosen.seed, SEATS).integers(len(names), size=(game_count, game.players))
     return Seating(game, engines, np.repeat(seats[:, :1], game.players, 1) if name == MIXED else seats)
+
+
+def choose_engine_name(args: argparse.Namespace) -> str:
+    name: str = args.engine or ("gumbel-mcts" if args.model else "random")
+    return name
+
+
+def choose_process_count(args: argparse.Namespace, device: devices.Device) -> int:
+    """Return the number of search processes. On a CPU, the network is the bottleneck, so more would not help."""
+    cores = 1 if device is devices.CPU else search_processes.count_job_cores()
+    processes: int = min(args.processes or search_processes.count_processes_for_cores(cores), args.games)
+    return processes
+
+
+def play_share(
+    game: AnyGame, seating: Seating, args: argparse.Namespace, share: Share, out_dir: Path, stop: StopSignal
+) -> Iterator[Message]:
+    """Play the games of one search process and write them to shards. Yield a report for each ply and each shard."""
+    numbers = share.list_game_numbers(args.games)
+    recorder = Recorder(game, args.seed, len(numbers))
+    finished = written = shard_count = 0
+
+    def write_shard() -> Message:
+        nonlocal written, shard_count
+        positions = recorder.drain()
+        positions = replace(positions, game=positions.game + numbers.start)
+        shards.write(out_dir / share.name_shard(shard_count), game.key, positions, game.openspiel)
+        report = Message(MessageKind.SHARD, finished - written, len(positions))
+        written = finished
+        shard_count += 1
+        return report
+
+    openings = share.create_generator(args.seed, OPENINGS)
+    for finished in play(game, seating, recorder, len(numbers), args.batch, args.opening_plies, openings, stop):
+        if finished - written >= args.shard_games:
+            yield write_shard()
+        yield Message(MessageKind.PROGRESS, finished)
+    if finished > written:
+        yield write_shard()
+
+
+def _collect_reports(
+    job: Job, processes: int, reports: Iterator[tuple[int, Message]]
+) -> tuple[dict[str, int], list[dict[str, object]]]:
+    """Write the job's progress until all search processes have ended. Return the job's counts and its outputs."""
+    finished_games = [0] * processes
+    shard_counts = [0] * processes
+    counts = {"games": 0, "positions": 0}
+    outputs: dict[str, dict[str, object]] = {}
+    for index, report in reports:
+        if report.kind == MessageKind.PROGRESS:
+            finished_games[index] = report.games
+            job.progress({"games": sum(finished_games), "positions": counts["positions"]})
+            continue
+        path = Share(index, processes).name_shard(shard_counts[index])
+        outputs[path] = {
+            "path": path,
+            "kind": "games",
+            "counts": {"games": report.games, "positions": report.positions},
+        }
+        shard_counts[index] += 1
+        counts["games"] += report.games
+        counts["positions"] += report.positions
+    return counts, [outputs[path] for path in sorted(outputs)]
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Play the games and write the shards and their manifest. On SIGTERM, write the games finished so far."""
     args = parser().parse_args(arguments)
     game = games.load(args.config, args.openspiel)
-    name = args.engine or ("gumbel-mcts" if args.model else "random")
+    name = choose_engine_name(args)
     model = args.model or NetSpec.of(game, args.channels, args.blocks)
-    seating = seat(name, game, model, args)
+    network = None if name in BASELINES else players.network(model, game, args)
+    # With several processes, these engines do not play. Creating them reports an invalid argument only once.
+    seating = seat(name, game, network or model, args)
+    device = devices.select(args.device if network else "cpu")
+    processes = choose_process_count(args, device)
     job = Job.open(args.job_dir)
     for stale_shard in job.out.glob("games-*.npz"):
         stale_shard.unlink()
     job.total = {"games": args.games}
     job.progress({"games": 0, "positions": 0}, force=True)
-    recorder = Recorder(game, args.seed, args.games)
-    outputs: list[dict[str, object]] = []
-    written = positions = finished = 0
-
-    def flush() -> None:
-        nonlocal written, positions
-        shard_positions = recorder.drain()
-        count = finished - written
-        path = f"games-{len(outputs):05d}.npz"
-        shards.write(job.out / path, game.key, shard_positions, game.openspiel)
-        counts = {"games": count, "positions": len(shard_positions)}
-        outputs.append({"path": path, "kind": "games", "counts": counts})
-        written, positions = finished, positions + len(shard_positions)
-
     start_time = time.monotonic()
-    openings = players.generator(args.seed, OPENINGS)
-    for finished in play(game, seating, recorder, args.games, args.batch, args.opening_plies, openings, stop):
-        if finished - written >= args.shard_games:
-            flush()
-        job.progress({"games": finished, "positions": positions})
-    if finished > written:
-        flush()
+    if processes == 1:
+        reports = ((0, report) for report in play_share(game, seating, args, Share(), job.out, stop))
+    else:
+        shares = search_processes.split_games(args.games, processes)
+        reports = search_processes.run_search_processes(game, network, arguments, shares, stop)
+    try:
+        with closing(reports):
+            counts, outputs = _collect_reports(job, processes, reports)
+    except search_processes.SearchProcessError as error:
+        print(error, file=sys.stderr)
+        return error.exit_code
     if not outputs:
         raise WorkloadError("Self-play was stopped before any game finished, so it has no output.")
-    counts = {"games": finished, "positions": positions}
     metrics = {
-        "games_per_second": f"{finished / (time.monotonic() - start_time):.2f}",
-        "positions_per_game": f"{positions / finished:.1f}",
-        "device": players.device_name(seating.engines, args.device),
+        "games_per_second": f"{counts['games'] / (time.monotonic() - start_time):.2f}",
+        "positions_per_game": f"{counts['positions'] / counts['games']:.1f}",
+        "device": device.name,
+        "search_processes": str(processes),
     }
     manifest = {"config": game.key, "engine": name, "seed": args.seed, "counts": counts, "shards": outputs}
     write_atomically(job.out / "manifest.json", json.dumps(manifest, indent=1).encode())
     job.progress(counts, metrics, force=True)
-    stopped = {"stopped": True} if finished < args.games else {}
+    stopped = {"stopped": True} if counts["games"] < args.games else {}
     job.finish({"counts": counts, "metrics": metrics, "outputs": outputs, **stopped})
     return EXIT_OK
 
