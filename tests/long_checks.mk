@@ -112,9 +112,12 @@ test-ringrift: $(STAMP) ## run the shipped templates against a RingRift checkout
 test-katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micromamba (CHECKOUT=DIRECTORY of KataGo v1.16.4)
 	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
 
-test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to an hour (ARGS="othello --minutes 5" learns one)
+test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; needs Debian's gnugo and grhino, and takes up to an hour (ARGS="othello --minutes 5" learns one)
 	$(LONG_TESTS)
 	$(BIN)/python -m tests.bench.openspiel $(ARGS)
+
+test-gtp: $(STAMP) ## play Go and Othello over GTP; needs Debian's gnugo and grhino
+	$(LONG_TESTS)
 
 test-uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
 	$(BIN)/python -m pytest -q --long test-uci tests/external/test_uci_example.py tests/external/uci

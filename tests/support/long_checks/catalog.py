@@ -65,6 +65,7 @@ def require_no_systemd() -> str:
 
 _BROWSER = "chromium-headless-shell or chromium or chromium-browser or google-chrome"
 _MICROMAMBA = require_programs("micromamba")
+_GTP_ENGINES = require_programs("/usr/games/gnugo", "/usr/games/gtp-rhino")
 
 #: The checks in the order in which they run: first the core of the product, last the checks that take longest.
 CHECKS = (
@@ -94,6 +95,7 @@ CHECKS = (
     Check("test-python-versions", (_MICROMAMBA,)),
     Check("test-old-python", (require_programs(os.environ.get("PYTHON310") or "python3.10"),)),
     Check("test-uci", (require_programs("/usr/games/stockfish"),)),
+    Check("test-gtp", (_GTP_ENGINES,)),
     Check("test-manifests", (_MICROMAMBA,)),
     Check("test-containers", (require_root, require_programs("buildah", "debootstrap", "bwrap", "ip", "unshare"))),
     Check(
@@ -105,7 +107,7 @@ CHECKS = (
     ),
     Check("test-ringrift", variables={"CHECKOUT": "RINGRIFT_CHECKOUT", "SCRIPTS_PYTHON": "SCRIPTS_PYTHON"}),
     Check("test-katago", (_MICROMAMBA,), variables={"CHECKOUT": "KATAGO_CHECKOUT"}),
-    Check("test-openspiel"),
+    Check("test-openspiel", (_GTP_ENGINES,)),
     # This check installs large libraries into .venv, which must not affect the other checks.
     Check("test-trainers"),
 )
