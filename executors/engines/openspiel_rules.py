@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import os
-import random
+import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
 from math import isqrt, prod
-from typing import Any
+from typing import IO, Any
+
+from executors.engines import openspiel_defects, openspiel_samples
+from executors.engines.openspiel_samples import BrokenGameError
+from executors.engines.openspiel_strings import WRAPPED_GAME, GameString, parse_game_string
 
 #: A game that reaches this number of plies is a draw. OpenSpiel allows 17,695 plies in chess.
 MAX_PLIES = 1_000
 MAX_PLAYERS = 8
-SAMPLE_GAMES = 20
+#: Number of distinct lines of OpenSpiel's own output that are shown as warnings.
+MAX_LIBRARY_WARNINGS = 5
 #: The workloads store observations as float16, and add up to this many planes besides one for each seat.
 MAX_ADDED_PLANES = 3
 #: Training holds an int32 action and a float32 probability for each legal action, padded to the widest position.
@@ -38,6 +43,10 @@ class OpenSpielGameProperties:
     position_bytes: int
     #: Mean number of plies in random games.
     plies: int
+    #: OpenSpiel's own warnings, and the reasons to expect that the game will be learned badly.
+    warnings: tuple[str, ...] = ()
+    #: Whether the declared board or length is wrong. The programs of release 0.4.0 rely on both.
+    needs_corrections: bool = False
 
 
 def load(rules: str) -> Any:
@@ -54,8 +63,8 @@ def load(rules: str) -> Any:
         with _suppress_stderr():
             game = pyspiel.load_game(rules)
             obstacles = _list_unsupported_properties(game.get_type(), game.num_players())
-            if not obstacles:
-                game.new_initial_state()
+            if not obstacles and game.new_initial_state().is_chance_node():
+                obstacles = ["a random starting position"]
     except (RuntimeError, ValueError, TypeError, IndexError, MemoryError) as error:
         reason = " ".join(str(error).split()).rstrip(".")
         raise UnsupportedGameError(f"OpenSpiel cannot load {rules!r}: {reason}.") from None
@@ -69,31 +78,59 @@ def load(rules: str) -> Any:
 
 
 def measure_game_properties(rules: str) -> OpenSpielGameProperties:
-    """Load a game and measure it by playing random games. Raises UnsupportedGameError."""
-    game = load("".join(rules.split()) if "fen=" not in rules else rules)
-    generator, plies, most_choices = random.Random(0), 0, 0
+    """Check a game for a new config, and measure it by playing random games. Raises UnsupportedGameError.
+
+    This is stricter than `load`, which must accept the games of the configs that earlier releases created.
+    """
+    if defect := openspiel_defects.find_defect(rules):
+        raise UnsupportedGameError(f"The OpenSpiel game {rules} is not supported: {defect}.")
+    game_string = parse_game_string(rules)
     try:
+        _check_start_positions(game_string)
+        game = load(str(game_string))
         with _suppress_stderr():
-            for _ in range(SAMPLE_GAMES):
-                state = game.new_initial_state()
-                while state.move_number() < MAX_PLIES and (actions := state.legal_actions()):
-                    state.observation_tensor(state.current_player())
-                    most_choices = max(most_choices, len(actions))
-                    state.apply_action(generator.choice(actions))
-                plies += state.move_number()
+            samples = openspiel_samples.play_sample_games(game, MAX_PLIES)
+    except BrokenGameError as error:
+        raise UnsupportedGameError(f"The OpenSpiel game {rules} is not supported: {error}.") from None
     except RuntimeError as error:
-        raise UnsupportedGameError(f"OpenSpiel failed in a random game of {rules}: {error}") from None
-    if not plies:
+        reason = " ".join(str(error).split()).rstrip(".")
+        raise UnsupportedGameError(f"OpenSpiel failed in a random game of {rules}: {reason}.") from None
+    if not any(samples.lengths):
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is over before the first move; check its parameters.")
     planes, height, width = infer_observation_shape(game)
+    board = openspiel_defects.find_board_layout(str(game), height, width)
     return OpenSpielGameProperties(
         str(game),
         game.get_type().long_name,
         game.num_players(),
         game.num_distinct_actions(),
-        2 * (planes + MAX_ADDED_PLANES + game.num_players()) * height * width + CHOICE_BYTES * most_choices,
-        round(plies / SAMPLE_GAMES),
+        2 * (planes + MAX_ADDED_PLANES + game.num_players()) * height * width + CHOICE_BYTES * samples.most_choices,
+        round(sum(samples.lengths) / len(samples.lengths)),
+        (*_collect_library_warnings(str(game)), *openspiel_samples.list_sample_warnings(game, samples, MAX_PLIES)),
+        board != (height, width, 1) or openspiel_defects.can_exceed_declared_length(game_string),
     )
+
+
+def _check_start_positions(game_string: GameString) -> None:
+    """Check the history of each `start_at` before it is loaded, because an illegal action can crash OpenSpiel."""
+    for layer in game_string.list_layers():
+        wrapped_game, history = layer.parameters.get(WRAPPED_GAME), layer.parameters.get("history")
+        if layer.name == "start_at" and wrapped_game and history:
+            # `load` explains these errors later. It would refuse a random start, which a history can determine.
+            with _suppress_stderr(), suppress(RuntimeError, ValueError):
+                game = _import_pyspiel().load_game(str(wrapped_game))
+                openspiel_samples.check_opening(game, str(history).split(";"))
+
+
+def _collect_library_warnings(rules: str) -> list[str]:
+    """Return the lines that OpenSpiel prints when it loads a game, including those about a wrapped game."""
+    with tempfile.TemporaryFile() as output:
+        with _redirect_stderr(output):
+            _import_pyspiel().load_game(rules)
+        output.seek(0)
+        lines = output.read().decode(errors="replace").splitlines()
+    texts = dict.fromkeys(line.strip().removeprefix("Warning! ") for line in lines if line.strip())
+    return [f"OpenSpiel reports: {text}" for text in texts][:MAX_LIBRARY_WARNINGS]
 
 
 def infer_observation_shape(game: Any) -> tuple[int, int, int]:
@@ -143,10 +180,15 @@ def _import_pyspiel() -> Any:
 @contextmanager
 def _suppress_stderr() -> Iterator[None]:
     """Discard the output of OpenSpiel's C++ code, which prints each error before it raises the exception."""
+    with open(os.devnull, "wb") as sink, _redirect_stderr(sink):  # noqa: PTH123
+        yield
+
+
+@contextmanager
+def _redirect_stderr(file: IO[bytes]) -> Iterator[None]:
     original = os.dup(2)
     try:
-        with open(os.devnull, "wb") as sink:  # noqa: PTH123
-            os.dup2(sink.fileno(), 2)
+        os.dup2(file.fileno(), 2)
         yield
     finally:
         os.dup2(original, 2)

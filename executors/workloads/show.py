@@ -64,7 +64,8 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
         policy[rows.choices[row, is_legal]] = rows.policy[row, is_legal]
         value = () if np.isnan(estimates[row]).any() else shares(np.roll(estimates[row], movers[row]))
         positions.append(replace(view.with_move(state, action, policy), value=value))
-    return [*positions, replace(view.position(states[-1]), value=shares(game.scores(states[-1])[0]))]
+    # Release 0.4.0 cut some games off early, as a draw, so the rules may still have a player to move.
+    return [*positions, replace(view.position(states[-1]), player=0, value=shares(game.scores(states[-1])[0]))]
 
 
 def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:

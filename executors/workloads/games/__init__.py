@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+
+from executors.engines.openspiel_defects import find_defect
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.boards import CONFIGS, board
 from executors.workloads.games.dropk import DropK
@@ -14,6 +17,9 @@ def load(key: str, openspiel: str = "") -> DropK | OpenSpielGame:
     Raises WorkloadError if the game is unknown or unsupported.
     """
     if openspiel:
+        # Earlier releases created configs of such games, which keep running.
+        if defect := find_defect(openspiel):
+            print(f"Warning: {openspiel} is not played correctly: {defect}.", file=sys.stderr)
         return OpenSpielGame(key, openspiel)
     config = CONFIGS.get(key)
     if config is None:

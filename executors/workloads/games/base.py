@@ -76,7 +76,7 @@ class Game(Protocol[S]):
 
     @property
     def longest(self) -> int:
-        """The maximum number of plies in a game."""
+        """The maximum number of plies in a game. Some OpenSpiel games declare too few."""
         ...
 
     @property

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from executors.engines import openspiel_rules
+from executors.engines import openspiel_defects, openspiel_rules
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import Array, State, Symmetry
 from executors.workloads.games.symmetries import discover_symmetries
@@ -52,6 +52,10 @@ class OpenSpielGame:
     3. The number of plies played, as a fraction of ``longest``.
     4. One plane per seat, which is 1 for the player to move. Most tensors do not show whose turn it is.
 
+    ``height``, ``width`` and ``longest`` follow OpenSpiel's declarations even where those are wrong, because stored
+    models and games depend on them. ``board`` is the true arrangement of a plane's values. A game can exceed
+    ``longest``, and is cut off only at ``MAX_PLIES``.
+
     ``actions_per_cell`` is the number of consecutive actions that appear to belong to each cell, or 0. It is inferred
     from the sizes alone, so the network must not depend on it being right.
     """
@@ -67,10 +71,11 @@ class OpenSpielGame:
         self.openspiel = str(self._game)  # The canonical spelling, which models and shards are checked against.
         self.players: int = self._game.num_players()
         self.actions: int = self._game.num_distinct_actions()
-        self.longest: int = min(self._game.max_game_length(), openspiel_rules.MAX_PLIES)
+        self.longest: int = min(max(self._game.max_game_length(), 1), openspiel_rules.MAX_PLIES)
         self._observer = make_observation(self._game)
         self.tensor_planes, self.height, self.width = openspiel_rules.infer_observation_shape(self._game)
         self.cells = self.height * self.width
+        self.board = openspiel_defects.find_board_layout(self.openspiel, self.height, self.width)
         per_cell, other_actions = divmod(self.actions, self.cells)
         self.actions_per_cell = per_cell if self.cells > 1 and other_actions <= 2 else 0
         self.planes = self.tensor_planes + 2 * (self.actions_per_cell == 1) + 1 + self.players
@@ -140,7 +145,7 @@ class OpenSpielGame:
     def _build_state_batch(self, states: Sequence[Any], passed: Array, ply: Array) -> OpenSpielState:
         count = len(states)
         choices = list(map(methodcaller("legal_actions"), states))
-        for row in np.flatnonzero(ply >= self.longest):
+        for row in np.flatnonzero(ply >= openspiel_rules.MAX_PLIES):
             choices[row] = []
         done = np.fromiter(map(len, choices), np.int64, count) == 0
         mover = np.fromiter(map(methodcaller("current_player"), states), np.int64, count) * ~done

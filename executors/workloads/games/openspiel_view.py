@@ -9,6 +9,7 @@ from typing import Any, Literal
 import numpy as np
 from msgspec.structs import replace
 
+from executors.engines.openspiel_strings import parse_game_string
 from executors.engines.positions import EMPTY, Position
 from executors.workloads.games.base import Array
 from executors.workloads.games.grid import LEAST_SHARE
@@ -30,8 +31,7 @@ class OpenSpielView:
 
     def __init__(self, game: OpenSpielGame) -> None:
         self._game = game
-        has_grid = game.actions_per_cell == 1 and game.width <= len(ascii_lowercase)
-        self._grid = GRIDS.get(game.openspiel.partition("(")[0]) if has_grid else None
+        self._grid = _choose_grid(game)
         self._owners = self._map_observation_planes_to_players() if self._grid else np.zeros(0)
 
     def position(self, state: OpenSpielState) -> Position:
@@ -45,7 +45,7 @@ class OpenSpielView:
         owners = (
             (self._read_observation_planes(position) * self._owners[:, None])
             .max(0)
-            .reshape(self._game.height, self._game.width)
+            .reshape(self._game.board.rows, self._game.board.columns)
         )
         return Position(
             tuple("".join(str(owner) if owner else EMPTY for owner in row) for row in owners), self._grid, player=player
@@ -59,7 +59,7 @@ class OpenSpielView:
 
     def cells(self, action: int) -> Cells:
         """Return the cell of an action, or nothing for a pass or a board that is shown as text."""
-        return (divmod(action, self._game.width),) if self._grid and action < self._game.cells else ()
+        return (divmod(action, self._game.board.columns),) if self._grid and action < self._game.cells else ()
 
     def with_move(self, state: OpenSpielState, action: int, policy: Array) -> Position:
         """Return a position with a move and a policy [actions]. Without a grid, the text lists the likeliest moves."""
@@ -100,3 +100,11 @@ class OpenSpielView:
                     owners[after[:, action] & ~before[:, action] & ~after.all(1)] = mover + 1
                 position = child
         return owners
+
+
+def _choose_grid(game: OpenSpielGame) -> Literal["square", "hex"] | None:
+    grid = GRIDS.get(game.openspiel.partition("(")[0])
+    if grid is None or game.actions_per_cell != 1 or game.board.columns > len(ascii_lowercase):
+        return None
+    # Gomoku can have another number of dimensions.
+    return grid if parse_game_string(game.openspiel).get_integer("dims", 2) == 2 else None

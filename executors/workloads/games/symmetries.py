@@ -10,6 +10,8 @@ from typing import Protocol
 
 import numpy as np
 
+from executors.engines.openspiel_defects import BoardLayout
+from executors.engines.openspiel_rules import MAX_PLIES
 from executors.workloads.games.base import Array, Game, S, Symmetry
 
 #: Number of random games. Large boards get fewer, because each of their games tests more moves.
@@ -28,6 +30,11 @@ class CellActionGame(Game[S], Protocol[S]):
         ...
 
     @property
+    def board(self) -> BoardLayout:
+        """The arrangement of the cells."""
+        ...
+
+    @property
     def planes(self) -> int:
         """The number of planes in an observation."""
         ...
@@ -40,11 +47,11 @@ class CellActionGame(Game[S], Protocol[S]):
 
 def discover_symmetries(game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     """Return the rotations and reflections that preserve the initial position and the rules."""
-    if not game.actions_per_cell:
+    if not game.actions_per_cell or game.board.depth > 1:
         return ()
-    grid = np.arange(game.cells).reshape(game.height, game.width)
+    grid = np.arange(game.cells).reshape(game.board.rows, game.board.columns)
     images = [grid[::-1], grid[:, ::-1], grid[::-1, ::-1]]
-    if game.height == game.width:
+    if game.board.rows == game.board.columns:
         images += [image.T for image in (grid, *images)]
     candidates = (_build_symmetry_if_valid(game, image.ravel()) for image in images)
     return tuple(symmetry for symmetry in candidates if symmetry is not None)
@@ -56,7 +63,7 @@ def _build_symmetry_if_valid(game: CellActionGame[S], cells: Array) -> Symmetry 
     # The image of each of a cell's actions. For example, a reflection exchanges the moves to the left and to the right.
     kinds = np.full(game.actions_per_cell, UNKNOWN)
     state = mirrored = game.start(min(max(CELLS_IN_ALL_GAMES // game.cells, FEWEST_GAMES), MOST_GAMES))
-    for ply in range(game.longest + 1):
+    for ply in range(MAX_PLIES + 1):
         is_over = game.done(state).all()
         if (is_over or ply % COMPARE_EVERY == 0) and not _check_mirrored_observations_match(
             game, cells, state, mirrored

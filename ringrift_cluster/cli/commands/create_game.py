@@ -20,7 +20,7 @@ from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config import openspiel_settings
 from ringrift_cluster.protocol.configs import ConfigChanged
-from statemachine.feature_levels import OPENSPIEL_GAMES
+from statemachine.feature_levels import OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES
 from statemachine.settings import codec as settings_codec
 
 
@@ -36,7 +36,7 @@ class CreatedGame(msgspec.Struct, frozen=True):
     channels: int
     blocks: int
     simulations: int
-    #: Requirements that no current node satisfies.
+    #: Requirements that no current node satisfies, and doubts about the game, including OpenSpiel's own warnings.
     warnings: list[str] = []
 
 
@@ -162,9 +162,19 @@ def _create_openspiel_config(
         sizes.channels,
         sizes.blocks,
         sizes.simulations,
-        describe_unmet_requirements(needs_by_stage, call.client.peers().peers),
+        [*_list_game_warnings(facts, level), *describe_unmet_requirements(needs_by_stage, call.client.peers().peers)],
     )
     call.emit(result, lambda game: _format_created_game(game, change))
+
+
+def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: int) -> list[str]:
+    warnings = list(facts.warnings)
+    if facts.needs_corrections and level < OPENSPIEL_CORRECTIONS:
+        warnings.append(
+            f"OpenSpiel declares a wrong board or length for {facts.rules}, which is fully corrected only in a config "
+            f"that is created at feature level {OPENSPIEL_CORRECTIONS}; the cluster is at level {level}"
+        )
+    return [f"warning: {warning}" for warning in warnings]
 
 
 def _validate_config_name(name: str) -> None:

@@ -54,3 +54,22 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         assert not json.loads(create("hex3", *HEX, "--json"))["created"]
         create("hex3", "--openspiel", "othello", code=EXIT_REFUSED)
         assert settings() == created
+
+
+def test_the_warnings_about_a_game_are_shown_as_text_and_as_json(tmp_path: Path) -> None:
+    voter = FakeVoter("a", tmp_path)
+    voter.commit_commands(RaiseFeatureLevel(4))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+
+        def create(name: str, rules: str, *options: str) -> str:
+            words = ["configs", "create", name, "--openspiel", rules, *options]
+            return CliRunner().invoke(app, words, env={"RINGRIFT_API": url}).output
+
+        def list_warnings(name: str, rules: str, value: str) -> list[str]:
+            return [warning for warning in json.loads(create(name, rules, "--json"))["warnings"] if value in warning]
+
+        (warning,) = list_warnings("maze", "misere(game=quoridor(board_size=3))", "known issues")
+        assert warning in create("maze", "misere(game=quoridor(board_size=3))")
+        assert list_warnings("old", "hex(num_rows=2,num_cols=3)", "level 5")
+        voter.commit_commands(RaiseFeatureLevel(5))
+        assert not list_warnings("new", "hex(num_rows=2,num_cols=3)", "level 5")
