@@ -36,12 +36,9 @@ class Compiled:
     """
 
     def __init__(self, game: LineGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
-        for name, shape in _list_expected_weight_shapes(game, spec).items():
-            if weights[name].shape != shape:
-                raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
-        graph = _build_onnx_graph(game, weights, spec)
+        graph = build_onnx_graph(game, weights, spec)
         self.session = onnxruntime.InferenceSession(graph, options, providers=["CPUExecutionProvider"])
         self.part = max(32, CELLS_AT_A_TIME // (game.height * game.width))
         self.inside = existing_cells(game)
@@ -97,12 +94,15 @@ def _list_expected_weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tup
     return shapes
 
 
-def _build_onnx_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
+def build_onnx_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     """Build the ONNX equivalent of `net.Net`, with each batch normalization folded into the preceding convolution.
 
     All intermediate tensors have the batch as their last axis, so each operation is a multiplication by a constant
-    matrix.
+    matrix. Raises KeyError or ValueError if the weights do not match ``spec``.
     """
+    for name, shape in _list_expected_weight_shapes(game, spec).items():
+        if weights[name].shape != shape:
+            raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
     graph = Graph()
     rows, columns = (
         _WinogradTransformMatrices.build_for_axis(size, spec.channels) for size in (game.height, game.width)

@@ -70,8 +70,8 @@ class Model:
     graph: bytes = b""
 
 
-def read(path: Path, config: str) -> Model:
-    """Read a model file for the given game config.
+def read(path: Path, config: str | None = None) -> Model:
+    """Read a model file. If a game config is given, the model must belong to it.
 
     Raises WorkloadError if the file is missing, is not a valid model, or belongs to another config.
     """
@@ -87,7 +87,7 @@ def read(path: Path, config: str) -> Model:
     if not isinstance(content, dict):
         raise WorkloadError(f"The file {path} is not a model in the built-in format.")
     spec, steps = _parse_architecture_and_step_count(path, content)
-    if spec.config != config:
+    if config is not None and spec.config != config:
         raise WorkloadError(f"The model {path} is for config {spec.config}, not {config}; use a model for {config}.")
     weights = content.get("weights")
     if not isinstance(weights, dict) or not all(isinstance(weight, np.ndarray) for weight in weights.values()):

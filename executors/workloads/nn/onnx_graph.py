@@ -6,6 +6,7 @@ Field numbers and type codes come from ``onnx.proto``.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
@@ -24,15 +25,19 @@ Shape = Sequence[int | str]
 
 
 class Graph:
-    """Builds an ONNX graph. Operators are stored in the order they are added, and are named by index by default."""
+    """Builds an ONNX graph. Operators are stored in the order they are added, and are named by index by default.
 
-    def __init__(self) -> None:
+    ``prefix`` keeps these names apart from those of an included model.
+    """
+
+    def __init__(self, prefix: str = "") -> None:
+        self._prefix = prefix
         self._nodes: list[bytes] = []
         self._constants: list[bytes] = []
 
     def constant(self, value: Array) -> str:
         """Add a constant tensor to the graph and return its name."""
-        name = f"constant{len(self._constants)}"
+        name = f"{self._prefix}constant{len(self._constants)}"
         array = np.ascontiguousarray(value)
         sizes = [(1, size) for size in array.shape]
         self._constants.append(
@@ -42,7 +47,7 @@ class Graph:
 
     def add(self, operator: str, *inputs: str | Array, result: str = "", **attributes: int | Sequence[int]) -> str:
         """Add an operator and return the name of its output. Each input is a tensor name or a constant array."""
-        name = result or f"node{len(self._nodes)}"
+        name = result or f"{self._prefix}node{len(self._nodes)}"
         input_fields = [(1, operand if isinstance(operand, str) else self.constant(operand)) for operand in inputs]
         attribute_fields = [(5, _encode_attribute(key, value)) for key, value in attributes.items()]
         self._nodes.append(_encode_message(*input_fields, (2, name), (4, operator), *attribute_fields))
@@ -54,15 +59,25 @@ class Graph:
 
     def split(self, value: str, count: int) -> list[str]:
         """Split a tensor into ``count`` equal parts along its first axis and return their names."""
-        names = [f"node{len(self._nodes)}.{n}" for n in range(count)]
+        names = [f"{self._prefix}node{len(self._nodes)}.{n}" for n in range(count)]
         results = [(2, name) for name in names]
         self._nodes.append(
             _encode_message((1, value), *results, (4, "Split"), (5, _encode_attribute("num_outputs", count)))
         )
         return names
 
+    def include(self, model: bytes) -> None:
+        """Add the operators and constants of a valid ONNX model, whose inputs must already exist in this graph."""
+        for graph in _read_fields(model, 7):
+            self._nodes += _read_fields(graph, 1)
+            self._constants += _read_fields(graph, 5)
+
     def encode(
-        self, inputs: Mapping[str, str], outputs: Sequence[str], shapes: Mapping[str, Shape] | None = None
+        self,
+        inputs: Mapping[str, str],
+        outputs: Sequence[str],
+        shapes: Mapping[str, Shape] | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> bytes:
         """Serialize the graph as an ONNX model. ``inputs`` maps names to data types; outputs with a shape are float32.
 
@@ -79,7 +94,28 @@ class Graph:
                 for name in outputs
             ),
         )
-        return _encode_message((1, IR_VERSION), (7, graph), (8, _encode_message((2, OPERATORS))))
+        properties = [(14, _encode_message((1, key), (2, value))) for key, value in (metadata or {}).items()]
+        return _encode_message((1, IR_VERSION), (7, graph), (8, _encode_message((2, OPERATORS))), *properties)
+
+
+def _read_fields(message: bytes, number: int) -> Iterator[bytes]:
+    """Yield each value of a field that holds messages. Models and graphs have only such fields, text and integers."""
+    stream = io.BytesIO(message)
+    while stream.tell() < len(message):
+        field_number, wire_type = divmod(_read_varint(stream), 8)
+        integer_or_length = _read_varint(stream)
+        if wire_type == _BYTES:
+            content = stream.read(integer_or_length)
+            if field_number == number:
+                yield content
+
+
+def _read_varint(stream: io.BytesIO) -> int:
+    value = shift = 0
+    while (byte := stream.read(1)[0]) > 127:
+        value |= (byte & 127) << shift
+        shift += 7
+    return value | byte << shift
 
 
 def _encode_value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
