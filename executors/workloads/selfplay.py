@@ -40,6 +40,8 @@ from executors.workloads.shared_network import Message, MessageKind
 
 PLAY, OPENINGS, SEATS = 0, 1, 2
 STREAMS_PER_PROCESS = 3
+#: With fewer search processes, the main process searches.
+SHARED_NETWORK_FROM = 2
 #: Modes with several engines: MIXED picks a random engine for each game, and DIVERSE picks one for each seat.
 MIXED, DIVERSE = "mixed", "diverse"
 
@@ -276,7 +278,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     job.total = {"games": args.games}
     job.progress({"games": 0, "positions": 0}, force=True)
     start_time = time.monotonic()
-    if processes == 1:
+    if processes < SHARED_NETWORK_FROM:
         reports = ((0, report) for report in play_share(game, seating, args, Share(), job.out, stop))
     else:
         shares = search_processes.split_games(args.games, processes)
