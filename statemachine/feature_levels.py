@@ -259,5 +259,7 @@ OPTIONAL_RESULTS = 5
 RESOURCE_DELETION = 5
 #: An uploaded initial model is generation 0, like one that a job creates.
 INITIAL_MODEL_UPLOADS = 5
+#: When a config's promotions stall, a branch trains a larger network, which replaces the champion if it wins.
+NETWORK_GROWTH = 5
 #: The built-in workloads of all nodes correct the boards and lengths that OpenSpiel declares wrongly.
 OPENSPIEL_CORRECTIONS = 5

@@ -24,6 +24,7 @@ import statemachine.evaluation.matches
 import statemachine.evaluation.plans
 import statemachine.evaluation.withdrawals
 import statemachine.experiments.branches
+import statemachine.experiments.growth
 import statemachine.experiments.populations
 import statemachine.experiments.searches
 import statemachine.jobs.checkpoint_reports

@@ -297,6 +297,9 @@ class State:
             config = branch_settings.build_branch_config(parent, text, branch.spec.changes)
         except ValueError:
             config = branch_settings.build_disabled_branch_config(parent, text)
+        if branch.growth:
+            size = branch.growth.larger
+            config = branch_settings.build_growth_attempt_config(config, size.channels, size.blocks)
         self._keyed[name] = self._apply_pause(branch.branch, parent, config)
 
     def remove_setting(self, name: str) -> None:

@@ -11,7 +11,9 @@ tic-tac-toe, which has too few.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,6 +23,7 @@ from executors.engines.names import BASELINES
 from executors.workloads import devices, games, players
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.engines import Engine, Heuristic, sample
+from executors.workloads.equal_time import EQUAL_TIME, EqualTimeEngine, TimedEngine
 from executors.workloads.games.base import AnyGame, Array, State
 
 OPENINGS, PLAYER_A, PLAYER_B = 0, 1, 2
@@ -172,6 +175,17 @@ def score(winner: Array, pattern: Array) -> Outcome:
     return Outcome(groups, tally, histogram, int(half_points.sum()))
 
 
+def _parse_engines(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
+    first_engine, _, second_engine = text.partition(",")
+    if first_engine.strip() != EQUAL_TIME:
+        return players.played(text)
+    if not second_engine or "," in second_engine:
+        raise argparse.ArgumentTypeError(
+            f"{EQUAL_TIME} needs one engine for player B, as in {EQUAL_TIME},gumbel-mcts:32"
+        )
+    return (EQUAL_TIME, {}), *players.played(second_engine)
+
+
 def parser() -> Arguments:
     """Build the command-line parser for the evaluation workload."""
     arg_parser = Arguments("evaluation", "Compare two players over groups of seat-rotated games.")
@@ -185,10 +199,11 @@ def parser() -> Arguments:
     arg_parser.add_argument("--groups", type=whole(1, 100_000), default=50)
     arg_parser.add_argument(
         "--engine",
-        type=players.played,
+        type=_parse_engines,
         default="gumbel-mcts",
         help="engine for model players: gumbel-mcts[:SIMULATIONS] or policy-only[:TEMPERATURE]; "
-        "give two comma-separated engines to set one for each player",
+        "give two comma-separated engines to set one for each player; "
+        f"with {EQUAL_TIME},ENGINE, player A searches for as long per move as player B",
     )
     arg_parser.add_argument(
         "--opening-plies",
@@ -205,8 +220,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Play the games and write the tally and histogram of the finished groups. Fail if no group finished."""
     args = parser().parse_args(arguments)
     game = games.load(args.config, args.openspiel)
-    a = _create_player("a", args.a, PLAYER_A, game, args)
-    b = _create_player("b", args.b, PLAYER_B, game, args)
+    a, b = _create_players(game, args)
     job = Job.open(args.job_dir)
     pattern = seatings(game.players)
     group_size = len(pattern)
@@ -234,8 +248,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     metrics = {
         "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
         "distinct_openings": str(len(np.unique(openings.dealt[:finished_groups]))),
-        "device": players.device_name((a, b), args.device),
+        "device": players.device_name((a.timed.engine if isinstance(a, EqualTimeEngine) else a, b), args.device),
     }
+    if isinstance(a, EqualTimeEngine):
+        metrics |= a.metrics
     job.progress(counts, metrics, force=True)
     stopped = {"stopped": True} if finished_groups < args.groups else {}
     job.finish(
@@ -251,17 +267,39 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     return EXIT_OK
 
 
+def _create_players(game: AnyGame, args: argparse.Namespace) -> tuple[Engine[State], Engine[State]]:
+    if args.engine[0][0] != EQUAL_TIME:
+        return _create_player("a", args.a, PLAYER_A, game, args), _create_player("b", args.b, PLAYER_B, game, args)
+    with _blame_player("a"):
+        network = players.network(Path(args.a), game, args)
+
+    def build_search(simulations: int) -> Engine[State]:
+        settings = argparse.Namespace(**(vars(args) | {"simulations": simulations}))
+        return players.search_engine(game, network, None, settings)
+
+    # CPU time is not affected by the other jobs of a node, but it omits the time that a GPU computes.
+    clock = time.perf_counter if players.on_gpu(args.device) else time.process_time
+    opponent = TimedEngine(_create_player("b", args.b, PLAYER_B, game, args), clock)
+    return EqualTimeEngine(build_search, opponent, clock), opponent
+
+
 def _create_player(side: str, player_spec: str, stream: int, game: AnyGame, args: argparse.Namespace) -> Engine[State]:
-    """Create the engine for one side. Errors identify the side, so that its opponent is not blamed for the failure."""
     engine_name, overrides = args.engine[0 if side == "a" else -1]
     name = player_spec if player_spec in BASELINES else engine_name
     settings = argparse.Namespace(**(vars(args) | overrides))
-    try:
+    with _blame_player(side):
         if weights := players.read_weights(player_spec):
             return Heuristic(game, players.generator(args.seed, stream), weights)
         return players.engine(
             name, game, Path(player_spec), players.generator(args.seed, stream), settings, explore=False
         )
+
+
+@contextmanager
+def _blame_player(side: str) -> Iterator[None]:
+    """Make errors identify the side, so that its opponent is not blamed for the failure."""
+    try:
+        yield
     except devices.UnusableGpuError:
         raise  # The node is at fault, so the player must not forfeit.
     except WorkloadError as error:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
@@ -17,6 +18,7 @@ from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -27,6 +29,7 @@ from statemachine.work.eligibility import (
     find_item_obstacle,
     find_placement_obstacle,
     find_unavailable_input_obstacle,
+    needs_whole_gpu,
 )
 from statemachine.work.project_versions import version_for_template_name
 
@@ -69,12 +72,17 @@ class WaitingDemand(Struct, frozen=True):
 
 
 def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
-    """Group the items that are ready to run by program and resource needs, largest group first."""
+    """Group the items that are ready to run by program and resource needs, largest group first.
+
+    A growth attempt never causes a rental, so neither its items nor those that wait because of it are counted.
+    """
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
     since_ms: dict[tuple[JobProgramIdentity, Needs], int] = {}
     program_of = cache(partial(_get_program_for_new_job, state))
     for work_type, config, group in state.index.groups():
+        if config in state.index.growth_parents:
+            continue
         last_key = None
         for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
@@ -94,7 +102,44 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             # The unexamined items are assumed to resemble the last one, unless a pause may be holding them.
             if last_key is not None and config not in state.paused_configs:
                 counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
-    return [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common()]
+    for node, held_needs in _iter_resources_held_by_growth(state):
+        for key, count in counts.most_common():
+            program, needs = key
+            if count > 0 and can_idle_node_run_work(state, node, program.work_type, needs):
+                counts[key] -= _count_displaced_items(state, node, held_needs, needs)
+                break
+    return [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common() if count > 0]
+
+
+def _iter_resources_held_by_growth(state: State) -> Iterator[tuple[Peer, Needs]]:
+    """Yield the node and the resources of each job of a growth attempt, and of each GPU that is being freed for one."""
+    attempts = [key for key in state.index.growth_parents if state.config(key) is not None]
+    if not attempts:
+        return
+    for names in state.index.live_jobs.values():
+        for job in (state.jobs[name] for name in names):
+            if job.config in attempts and job.peer in state.peers:
+                needs = state.resource_needs(state.work[job.work].spec)
+                is_exclusive = needs_whole_gpu(job.work_type, needs)
+                yield state.peers[job.peer], replace(needs, vram_bytes=0) if is_exclusive else needs
+    for key in attempts:
+        item = state.work.get(state.index.unique.get(f"training/{key}", ""))
+        if item is None or item.status is not WorkStatus.PENDING or find_item_obstacle(state, item, state.now_ms):
+            continue
+        needs = state.resource_needs(item.spec)
+        nodes = (node for node in state.peers.values() if can_idle_node_run_work(state, node, "training", needs))
+        if needs.gpus and (node := next(nodes, None)) is not None:
+            yield node, replace(needs, vram_bytes=0)
+
+
+def _count_displaced_items(state: State, node: Peer, held_needs: Needs, needs: Needs) -> int:
+    """Return how many items with `needs` could run on the resources that a growth attempt holds on a node."""
+    if not needs.gpus:
+        return -(-held_needs.cpu_slots // max(needs.cpu_slots, 1))
+    if held_needs.vram_bytes or not held_needs.gpus:
+        return min(held_needs.gpus, 1)
+    jobs_per_node = count_selfplay_jobs_fitting_node(state, node, needs, build_max_jobs_per_gpu_function(state))
+    return -(-jobs_per_node * held_needs.gpus // len(node.facts.gpus))
 
 
 def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Needs) -> bool:

@@ -22,6 +22,7 @@ from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
 from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
+from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
 from ringrift_cluster.controllers.experiments.heuristics import start_ab_tests_of_new_weights
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
@@ -70,6 +71,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "branches": (end_over_budget_or_failing_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
     "branch_populations": (advance_population_rounds, 5.0),
+    "growth": (grow_stalled_networks, 5.0),
     "pause_limits": (pause_configs_at_limits, 5.0),
 }
 #: The controllers that keep running while the cluster is paused.

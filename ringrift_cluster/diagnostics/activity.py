@@ -10,6 +10,7 @@ from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.calibration import compute_seat_calibration
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.protocol.overview import ConfigState
 from ringrift_cluster.protocol.pipeline import Pipeline
@@ -50,6 +51,7 @@ def describe_activity(state: State, key: str, config: GameConfig, get_pipeline: 
     activity = (
         _describe_stop(state, key, config)
         or _describe_failure(state, key, config)
+        or _describe_growth_attempt(state, key)
         or _describe_running_work(state, key, config)
         or _describe_wait(state, key, config, get_pipeline)
     )
@@ -65,11 +67,21 @@ def _describe_stop(state: State, key: str, config: GameConfig) -> Activity | Non
         control = state.config_controls[state.index.root_config(key)]
         reason, _, _ = control.reason.partition("\n")
         return Activity(ConfigState.PAUSED, f"paused: {reason}" if reason else "paused", reason)
-    if not config.enabled and not config.evaluation_only:
+    # The settings of a growth attempt are always disabled.
+    is_enabled = state.configs()[branch.spec.parent].enabled if branch is not None and branch.growth else config.enabled
+    if not is_enabled and not config.evaluation_only:
         return Activity(ConfigState.PAUSED, "paused", explain_idle_stage(state, key, config, "training"))
     if state.cluster.paused:
         return Activity(ConfigState.PAUSED, "cluster paused", state.cluster.pause_reason)
     return None
+
+
+def _describe_growth_attempt(state: State, key: str) -> Activity | None:
+    if key not in state.index.growth_parents:
+        return None
+    is_running = any(_count_live_items(state, key, stage) for stage in state.configs()[key].stages)
+    config_state = ConfigState.RUNNING if is_running else ConfigState.WAITING
+    return Activity(config_state, describe_attempt_step(state, state.branches[key]))
 
 
 def _list_model_stages(config: GameConfig) -> list[str]:

@@ -11,6 +11,7 @@ from ringrift_cluster.controllers.training.train import find_unfinished_training
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_items import compute_retry_time_ms, list_numbered_items_and_next_names
 from ringrift_cluster.diagnostics import bad_games
+from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.alarms.failing import find_selfplay_failures
@@ -40,6 +41,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "waiting for a test; start one with `ringrift-node tests start`"
     if key in state.paused_configs:
         return f"{state.index.root_config(key)} is paused"
+    if parent := state.index.growth_parents.get(key):
+        if name == "selfplay":
+            return f"the larger network trains on the games of {parent}"
+        return _describe_pending_retry(state, key, name) or describe_attempt_step(state, state.branches[key])
     if not config.enabled:
         branch, game = state.branches.get(key), state.index.root_config(key)
         conflict = describe_settings_conflict(state, branch) if branch is not None else ""

@@ -25,9 +25,9 @@ def describe_test_progress(state: State, test: reviews.TwoPlayerTest, explain_it
         return "the cluster is paused; run `ringrift-node resume`"
     if pending := next((item for item in items if item.status is WorkStatus.PENDING), None):
         return f"its next games are queued: {explain_item(pending).sentence}"
-    config = state.config(test.spec.config)
+    config = state.config(state.index.growth_parents.get(test.spec.config, test.spec.config))
     if isinstance(test, Gauntlet) and config is not None and not config.enabled:
-        return f"its config is paused; run `ringrift-node resume {test.spec.config}`"
+        return f"its config is paused; run `ringrift-node resume {state.index.root_config(test.spec.config)}`"
     return "none of its games are queued at the moment"
 
 

@@ -66,6 +66,17 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     is_overridden: bool = False
 
 
+class NetworkView(Struct, frozen=True):
+    """The size of the champion's network, and the progress of its growth."""
+
+    channels: int
+    blocks: int
+    #: `off`, what the running attempt is doing, or what the next attempt waits for. Empty for an attempt itself.
+    growth: str = ""
+    #: The branch that is training a larger network. Empty if there is none.
+    attempt: str = ""
+
+
 class ConfigView(Struct, frozen=True, kw_only=True):
     """A game config or a running experiment branch. A branch shares the pause and the limits of its parent."""
 
@@ -96,6 +107,8 @@ class ConfigView(Struct, frozen=True, kw_only=True):
     follows_project: bool = False
     #: The cluster clock, in milliseconds.
     clock_ms: int = 0
+    #: Null unless the config has growth settings or is a growth attempt.
+    network: NetworkView | None = None
 
 
 class ConfigList(Struct, frozen=True):

@@ -77,6 +77,8 @@ KINDS: Mapping[str, str] = {
     "BranchTakenOver": "A branch's settings, champion and games were applied to its parent config.",
     "BranchTakenBack": "A parent config was restored to its state before a branch was applied to it.",
     "BranchRestarted": "A member of a population was restarted from a stronger member.",
+    "NetworkGrowthStarted": "A config's promotions have stalled, and a branch started to train a larger network.",
+    "NetworkGrown": "A config switched to a larger network.",
     "PopulationStarted": "Population-based training started.",
     "PopulationRoundEnded": "A round of population-based training ended.",
     "ArtifactRegistered": "An artifact was registered.",

@@ -45,6 +45,8 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
     config = state.config(spec.config)
     if config is None:
         return CriticalPathRank.NOTHING
+    if spec.config in state.index.growth_parents:
+        return CriticalPathRank.TRAINING  # A growth attempt competes like the self-play whose place it takes.
     population, _, _ = spec.gauntlet.rpartition(ROUND)
     if population in state.populations:
         return CriticalPathRank.VERDICT

@@ -13,7 +13,8 @@ five terms:
 
 - `starvation`: 0 to 5, one point for every 12 minutes without self-play.
 
-Usage is the machine time of running jobs plus that of finished jobs, which decays over time.
+Usage is the machine time of running jobs plus that of finished jobs, which decays over time. The jobs of a growth
+attempt count as self-play of its parent config.
 """
 
 from __future__ import annotations
@@ -239,7 +240,13 @@ class FairShareBalance:
         cost_ms = usage.job_machine_ms(job, charged_until_ms)
         self._add_usage(bool(job.gpus), job.work_type, job.config, cost_ms)
 
+    def get_account(self, work_type: str, config: str) -> tuple[str, str]:
+        """Return the work type and the config whose shares pay for this work."""
+        parent = self.state.index.growth_parents.get(config)
+        return (work_type, config) if parent is None else ("selfplay", parent)
+
     def _add_usage(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
+        work_type, config = self.get_account(work_type, config)
         self.types[on_gpu].add_usage(work_type, cost_ms)
         self.configs[on_gpu, work_type].add_usage(config, cost_ms)
 
@@ -247,8 +254,14 @@ class FairShareBalance:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over_share(work_type)
 
+    def is_config_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
+        """Return whether a config has used more than its part of a work type's machine time."""
+        work_type, config = self.get_account(work_type, config)
+        return self.configs[on_gpu, work_type].is_over_share(config)
+
     def are_work_type_and_config_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share, and a config has exceeded its part of that share."""
+        work_type, config = self.get_account(work_type, config)
         type_tracker = self.types[on_gpu]
         config_tracker = self.configs[on_gpu, work_type]
         fair_usage = type_tracker.get_entitled_usage(work_type) * config_tracker.get_target_fraction(config)
@@ -273,21 +286,21 @@ class FairShareBalance:
 
         Work types are compared before configs, because a work type's only config always has all of that type's usage.
         """
-        spec = item.spec
+        work_type, config = self.get_account(item.spec.work_type, item.spec.config)
         urgency = self.get_urgency_ignoring_shares(item)
         type_tracker = self.types[on_gpu]
-        config_tracker = self.configs[on_gpu, spec.work_type]
+        config_tracker = self.configs[on_gpu, work_type]
         is_type_over_share = urgency.critical_rank is CriticalPathRank.TRAINING and type_tracker.is_over_share(
-            spec.work_type
+            work_type
         )
-        is_config_over_share = config_tracker.is_over_share(spec.config)
+        is_config_over_share = config_tracker.is_over_share(config)
         return (
             urgency.critical_rank,
             is_type_over_share,
             is_config_over_share,
             urgency.negated_priority,
             urgency.blocked_result,
-            type_tracker.get_usage_to_share_ratio(spec.work_type),
-            config_tracker.get_usage_to_share_ratio(spec.config),
+            type_tracker.get_usage_to_share_ratio(work_type),
+            config_tracker.get_usage_to_share_ratio(config),
             item.seq,
         )

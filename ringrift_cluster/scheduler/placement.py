@@ -207,7 +207,7 @@ class SchedulingPass:
     def may_place_item_ahead_of(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
         work_type = item.spec.work_type
-        is_over_share = self.balance.configs[True, work_type].is_over_share(item.spec.config)
+        is_over_share = self.balance.is_config_over_share(work_type, item.spec.config, on_gpu=True)
         if is_over_share or work_type != other.spec.work_type:
             return False
         return self.balance.get_urgency_ignoring_shares(item) == self.balance.get_urgency_ignoring_shares(other)

@@ -29,11 +29,12 @@ class QueueHeads:
 
     def add_head(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
-        key = on_gpu, item.spec.work_type
+        work_type, config = self._balance.get_account(item.spec.work_type, item.spec.config)
+        key = on_gpu, work_type
         heads = self._heads_by_type.get(key)
         if heads is None:
             heads = self._heads_by_type[key] = _WorkTypeQueueHeads(self._balance.configs[key])
-        heads.add_head(queue_index, item, self._balance.get_urgency_ignoring_shares(item))
+        heads.add_head(queue_index, item, config, self._balance.get_urgency_ignoring_shares(item))
 
     def pop_most_urgent(self) -> tuple[int, Work] | None:
         """Remove and return the queue index and work item of the most urgent queue head."""
@@ -59,6 +60,8 @@ class _WorkTypeQueueHeads:
     def __init__(self, tracker: ShareTracker) -> None:
         self.items: dict[int, Work] = {}
         self._urgencies: dict[int, UrgencyKey] = {}
+        #: The config whose share pays for each queue.
+        self._configs: dict[int, str] = {}
         self._tracker = tracker
         #: A min-heap of the ranks of the queue heads.
         self._ranks: list[_Rank] = []
@@ -67,7 +70,8 @@ class _WorkTypeQueueHeads:
         self._total_weight = tracker.total_weight
         self._rebuild_threshold = math.inf
 
-    def add_head(self, queue_index: int, item: Work, urgency: UrgencyKey) -> None:
+    def add_head(self, queue_index: int, item: Work, config: str, urgency: UrgencyKey) -> None:
+        self._configs[queue_index] = config
         self.items[queue_index] = item
         self._urgencies[queue_index] = urgency
         heappush(self._ranks, self._rank_queue_head(queue_index))
@@ -89,7 +93,7 @@ class _WorkTypeQueueHeads:
     def _rank_queue_head(self, queue_index: int) -> _Rank:
         item = self.items[queue_index]
         urgency = self._urgencies[queue_index]
-        config = item.spec.config
+        config = self._configs[queue_index]
         is_over_share = self._tracker.is_over_share(config)
         if is_over_share:
             threshold = self._tracker.get_usage_per_weight_minus_tolerance(config)

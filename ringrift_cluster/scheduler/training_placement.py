@@ -86,7 +86,10 @@ def reserve_resources_for_training(
             missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
-            is_over_share = balance.is_work_type_over_share(work_type, on_gpu=needs.gpus > 0)
+            if config in state.index.growth_parents:
+                is_over_share = balance.is_config_over_share(work_type, config, on_gpu=needs.gpus > 0)
+            else:
+                is_over_share = balance.is_work_type_over_share(work_type, on_gpu=needs.gpus > 0)
             if is_over_share and compute_critical_path_rank(state, item) is not CriticalPathRank.MODEL:
                 continue
             if not _is_ready_to_run(state, item, is_unavailable):

@@ -14,6 +14,7 @@ from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
 
+from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
 from statemachine.tallies import score_histogram, sum_histograms
@@ -103,7 +104,7 @@ def compare_each_node_score_with_others(
 def list_recent_match_results_by_node(state: State) -> list[Pair]:
     """Return the most recent player pairs with their results per node. The result is safe to use on any thread."""
     latest = islice(reversed(state.index.results_by_node.items()), LATEST_PAIRS)
-    return [(pair, nodes) for pair, nodes in latest if len(nodes) > 1]
+    return [(pair, nodes) for pair, nodes in latest if len(nodes) > 1 and not is_equal_time_pairing(state, *pair[:3])]
 
 
 def rank_nodes_by_score_deviation(

@@ -31,6 +31,7 @@ from statemachine.commands import (  # noqa: F401
     deletions,
     gangs,
     gauntlets,
+    growth,
     jobs,
     matches,
     models,

@@ -37,7 +37,7 @@ def plan_config_deletion(state: State, rows: ConfigRows, *, stop: bool, at_ms: i
     if obstacles:
         return DeletionPlan(resource, contents, tuple(obstacles), is_running)
     versions = plans.list_setting_versions(state, contents.settings)
-    identity = (stop, versions, control.resumed_at_ms, _list_user_additions(rows))
+    identity = (stop, versions, control.resumed_at_ms, _list_user_additions(state, rows))
     return DeletionPlan(resource, contents, (), is_running, plans.build_confirmation(state, resource, identity, at_ms))
 
 
@@ -73,17 +73,23 @@ def _count_contents(state: State, rows: ConfigRows) -> DeletedContents:
     )
 
 
-def _list_user_additions(rows: ConfigRows) -> list[list[str]]:
+def _list_user_additions(state: State, rows: ConfigRows) -> list[list[str]]:
     """Return what users have added to a config. The output of the pipeline is omitted, because it keeps growing."""
     items = [name for name, item in rows.items.items() if not is_controller_item(item.spec)]
     # External workers also upload their games, but without a name.
     uploads = [file.digest for file in rows.files if not file.job and (file.kind != "games" or file.name)]
-    return [sorted(names) for names in (rows.names, rows.plans, rows.searches, items, uploads)]
+    configs = _list_names_without_growth_attempts(state, rows)
+    return [sorted(names) for names in (configs, rows.plans, rows.searches, items, uploads)]
+
+
+def _list_names_without_growth_attempts(state: State, rows: ConfigRows) -> list[str]:
+    """Return the config and the branches that users have started. A growth attempt is part of the pipeline."""
+    return [name for name in rows.names if name not in state.index.growth_parents]
 
 
 def _find_running_experiments(state: State, rows: ConfigRows) -> Iterator[Dependency]:
     config = rows.names[0]
-    branches = (state.branches[name] for name in rows.names[1:])
+    branches = (state.branches[name] for name in _list_names_without_growth_attempts(state, rows)[1:])
     for group in sorted({branch.spec.group for branch in branches if branch.status is BranchStatus.RUNNING}):
         kind = DependencyKind.POPULATION if f"{config}.{group}" in state.populations else DependencyKind.BRANCH
         yield Dependency(kind, group, f"{kind} {group} is running", f"ringrift-node branch cancel {config} {group}")

@@ -24,6 +24,7 @@ from itertools import combinations
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
+from statemachine.evaluation.equal_time import is_equal_time_pairing, is_equal_time_test
 from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.models.registry import find_gauntlet_that_promoted_model, participant_model_digest
 from statemachine.query_results import Ranking
@@ -62,6 +63,8 @@ def get_config_match_results(state: State, config: str) -> ConfigResults:
         standings.clear()
         standings.update(ordered)
         rows = tuple([row for row in standings.values() if row.tally])
+        if game in index.growth_parents.values():
+            rows = tuple([row for row in rows if not is_equal_time_pairing(state, game, row.a, row.b)])
         models = {}
         for key in (game, *index.branches.get(game, ())):
             for _, digest in index.models.get(key, ()):
@@ -76,7 +79,7 @@ def collect_promotion_match_results(state: State, models: Iterable[Model]) -> di
     results = {}
     for model in models:
         gauntlet = find_gauntlet_that_promoted_model(state, model)
-        if gauntlet is not None:
+        if gauntlet is not None and not is_equal_time_test(state, gauntlet):
             opponent = gauntlet.spec.opponent
             _, _, harness = opponent.partition("@")
             candidate = f"{model.digest}@{harness}"

@@ -18,6 +18,7 @@ from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
+from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING, UNPLAYABLE_TESTS
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
@@ -175,10 +176,11 @@ def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
 def get_regression_check_name_and_opponent(state: State, champion: Model) -> tuple[str, str] | None:
     """Return the name of a champion's regression-check gauntlet and the previous champion's participant name.
 
-    Return None if the champion was not promoted by a gauntlet.
+    Return None if the champion was not promoted by a gauntlet, or has won at equal thinking time. The check would give
+    a larger network as many simulations as its predecessor, so a rollback could only be a false alarm.
     """
     gauntlet = find_gauntlet_that_promoted_model(state, champion)
-    if gauntlet is None:
+    if gauntlet is None or is_equal_time_test(state, gauntlet):
         return None
     previous = gauntlet.spec.opponent
     return f"watch-{champion.config}-g{champion.generation}-{champion.digest[:8]}-{previous[:8]}", previous

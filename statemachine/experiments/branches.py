@@ -37,6 +37,7 @@ from statemachine.feature_levels import (
     LATE_TAKEOVER_UNDO,
 )
 from statemachine.models import registry as model_registry
+from statemachine.models.networks import find_growth_attempt_of_model
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.figures import Spent, Totals
@@ -189,6 +190,8 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         )
     champion = txn.state.index.champions.get(key, "")
     previous_champion = txn.state.index.champions.get(parent, "")
+    if branch.growth and not (champion and txn.models.require(champion).generation):
+        raise Refused(Code.CONFLICT, f"cannot take over branch {key}: it has not trained its larger network")
     if branch.status is BranchStatus.RUNNING:
         _cancel_open_work(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
     replaced = dict(_apply_branch_settings(txn, branch, cmd.by))
@@ -200,7 +203,9 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     else:
         champion, model = previous_champion, None
         record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
-    takeover = TakeoverUndoRecord(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
+    # A growth attempt that resumed after a rollback would at once switch to the same network again.
+    status_after_undo = BranchStatus.COMPLETED if branch.growth else branch.status
+    takeover = TakeoverUndoRecord(txn.now_ms, previous_champion, champion, replaced, status_after_undo, model)
     txn.branches.change(
         key,
         status=BranchStatus.TAKEN_OVER,
@@ -210,6 +215,8 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         taken_over=takeover,
     )
     txn.emit("BranchTakenOver", key, config=parent, reason=cmd.reason, champion=champion, previous=previous_champion)
+    if branch.growth:
+        txn.emit("NetworkGrown", key, config=parent, network=str(branch.growth.larger), reason=cmd.reason)
     return {"branch": key, "champion": champion, "previous": previous_champion, "settings": sorted(replaced)}
 
 
@@ -262,12 +269,12 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
     # The parent returns to its earlier champion only if the take-over replaced it and no model was promoted since.
     has_replaced_champion = takeover.before not in ("", takeover.champion)
     champion_to_restore = ""
-    if has_replaced_champion and previous == takeover.champion:
+    if has_replaced_champion and (previous == takeover.champion or _is_champion_from_attempt(txn, branch)):
         champion_to_restore = takeover.before
         if is_checked:
             champion_to_restore = _choose_champion_to_restore(txn, parent, takeover.before)
     if champion_to_restore:
-        rollback = RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason)
+        rollback = RollbackModel(parent, champion_to_restore, previous, cmd.reason)
         model_registry.roll_back_champion(txn, rollback, PeriodCause.BRANCH_ROLLBACK)
 
     champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
@@ -279,6 +286,9 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
         txn.models.put(takeover.champion, replace(takeover.model, kept=txn.models.require(takeover.champion).kept))
         record_champion(txn, branch.branch, takeover.champion, PeriodCause.BRANCH_ROLLBACK, cmd.reason)
     txn.branches.change(branch.branch, status=takeover.status, taken_over=None, reason=cmd.reason)
+    if branch.growth:
+        # The delay before the next attempt counts from the end of this attempt.
+        txn.branches.change(branch.branch, finished_at_ms=txn.now_ms, reason=f"rolled back: {cmd.reason}")
     reason = ""
     if champion_deleted:
         reason = f"the branch cannot resume because its champion {takeover.champion[:12]} has been deleted"
@@ -292,6 +302,23 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
     txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
     champion = champion_to_restore or previous
     return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
+
+
+def _is_champion_from_attempt(txn: Txn, branch: Branch) -> bool:
+    """Return whether the parent's champion has the network of this growth attempt, which a rollback must remove.
+
+    Raises Refused if the network has grown again since.
+    """
+    if not branch.growth:
+        return False
+    parent = branch.spec.parent
+    attempt = find_growth_attempt_of_model(txn.state, txn.state.index.champions[parent])
+    if attempt is not None and attempt.taken_over is not None and attempt.seq > branch.seq:
+        raise Refused(
+            Code.CONFLICT,
+            f"the network of {parent} has grown again since {branch.branch}; roll back {attempt.branch} first",
+        )
+    return attempt is not None and attempt.branch == branch.branch
 
 
 def _have_training_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) -> bool:

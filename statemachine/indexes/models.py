@@ -49,6 +49,8 @@ class ModelIndexes:
         self.branches: dict[str, dict[str, Branch]] = {}
         #: The parent config of each branch.
         self._parents: dict[str, str] = {}
+        #: The parent config of each branch that is a growth attempt, including finished attempts.
+        self.growth_parents: dict[str, str] = {}
 
     def root_config(self, config: str) -> str:
         """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
@@ -99,11 +101,14 @@ class ModelIndexes:
         """Index a branch. The branches of a config are only deleted together, after their models."""
         if new is None:
             parent = self._parents.pop(key)
+            self.growth_parents.pop(key, None)
             self.branches.pop(parent, None)
             self.rated.pop(parent, None)
             self.champions.pop(key, None)
             return False
         self._parents[key] = new.spec.parent
+        if new.growth:
+            self.growth_parents[key] = new.spec.parent
         self.branches.setdefault(new.spec.parent, {})[key] = new
         self.rated.pop(new.spec.parent, None)
         inherited_model = old.model if old is not None else ""

@@ -297,6 +297,8 @@ def list_deletable_models(state: State, config: str) -> list[Model]:
     """
     branches = state.index.branches.get(state.index.root_config(config), {}).values()
     used_by_branches = {branch.model for branch in branches if not branch.finished_at_ms}
+    # The last champion of a smaller network is needed to roll back a growth attempt.
+    used_by_branches.update(branch.taken_over.before for branch in branches if branch.growth and branch.taken_over)
     never_promoted = []
     former = []
     for _, digest in state.index.models.get(config, ()):

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.branches import BranchSpec
+from statemachine.commands.growth import GrowthStep
+from statemachine.feature_levels import NETWORK_GROWTH
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
 from statemachine.types import TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class BranchStatus(TextEnum):
@@ -55,6 +60,8 @@ class Branch(Struct, frozen=True, gc=False):
     finished_at_ms: int = 0
     reason: str = ""
     taken_over: TakeoverUndoRecord | None = None
+    #: Set if the branch is an attempt to grow its parent's network. Such a branch trains on its parent's games.
+    growth: Annotated[GrowthStep | UnsetType, SinceLevel(NETWORK_GROWTH)] = UNSET
 
     @property
     def branch(self) -> str:

@@ -77,6 +77,24 @@ def build_disabled_branch_config(parent: str, config: str) -> GameConfig:
     return replace(build_branch_config(parent, config, {}), enabled=False)
 
 
+def build_growth_attempt_config(config: GameConfig, channels: int, blocks: int) -> GameConfig:
+    """Return the settings of a branch that trains a larger network, given its parent's settings.
+
+    The branch is disabled, so that only the growth controller queues its work. That work takes the place of the
+    parent's self-play, so it has the same priority.
+    """
+    priority = config.selfplay.stage.priority
+    params = config.initial.params | {"channels": str(channels), "blocks": str(blocks)}
+    return replace(
+        config,
+        enabled=False,
+        network=None,
+        initial=replace(config.initial, params=params, priority=priority),
+        training=replace(config.training, stage=replace(config.training.stage, priority=priority)),
+        gate=replace(config.gate, promote="always"),
+    )
+
+
 def changes_model_architecture(changes: Iterable[str]) -> bool:
     """Return whether the changed paths indicate that a branch's models have a different architecture."""
     return any(path.startswith(INITIAL) for path in changes)

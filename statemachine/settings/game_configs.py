@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     EVALUATION_ONLY_CONFIGS,
     FAIR_SHARE_SETTINGS,
     MATCH_AUDITS,
+    NETWORK_GROWTH,
     NODE_REVIEWS,
     RATING_GAMES,
     REGRESSION_CHECKS,
@@ -131,6 +132,23 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     leave_one_out: Annotated[bool, SinceLevel(NODE_REVIEWS)] = False
 
 
+class Network(Struct, frozen=True, forbid_unknown_fields=True):
+    """When and how far the network of the built-in programs grows."""
+
+    #: The maximum width of the network.
+    max_channels: Annotated[int, Meta(ge=1, le=512)]
+    #: The maximum number of residual blocks.
+    max_blocks: Annotated[int, Meta(ge=0, le=64)]
+    #: If `on`, a larger network is trained when promotions stall. It becomes the champion if it wins at equal thinking
+    #: time.
+    growth: Literal["on", "off"] = "on"
+    #: Promotions have stalled when this many candidates have played a gating match without a promotion. In a long run,
+    #: a quarter of all generations is required, up to four times this number.
+    stall_candidates: Annotated[int, Meta(ge=1, le=1000)] = 5
+    #: The machine time that one attempt may use, as a percentage of the machine time that the config has used before.
+    attempt_percent: Annotated[int, Meta(ge=1, le=1000)] = 75
+
+
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The training pipeline of one game config: its stages and its scheduling weight."""
 
@@ -167,6 +185,13 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     #: If true, the config only plays tests and tournaments. `initial`, `selfplay` and `training` are unused, and
     #: `enabled` must be false.
     evaluation_only: Annotated[bool, SinceLevel(EVALUATION_ONLY_CONFIGS)] = False
+    #: How the network grows. Only `configs create --openspiel` sets this field. Default: the network keeps its size.
+    network: Annotated[Network | None, SinceLevel(NETWORK_GROWTH)] = None
+
+    @property
+    def grows(self) -> bool:
+        """Whether a larger network is trained when promotions stall."""
+        return self.network is not None and self.network.growth == "on"
 
     @property
     def stages(self) -> dict[str, Stage]:

@@ -68,8 +68,9 @@ def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:
     """Return the self-play files that a config trains on, newest first, including those of branches that it took over.
 
     A branch also uses its parent's files from before the branch started, and its group's files if the group shares
-    games.
+    games. A growth attempt has no games of its own, and uses all of its parent's files.
     """
+    config = state.index.growth_parents.get(config, config)
     branch, family = state.branches.get(config), state.index.branches
     if branch is None:
         source_branches = [row.branch for row in family.get(config, {}).values() if row.taken_over is not None]

@@ -8,6 +8,7 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
 from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
+from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
 from ringrift_cluster.controllers.experiments.heuristics import start_ab_tests_of_new_weights
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
@@ -49,6 +50,7 @@ POLICIES: Sequence[Callable[[State], list[Command]]] = (
     advance_match_plans,
     end_over_budget_or_failing_branches,
     advance_population_rounds,
+    grow_stalled_networks,
     pause_configs_at_limits,
 )
 

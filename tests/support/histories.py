@@ -161,6 +161,7 @@ from statemachine.types import (
 from tests.support.command_histories import generate_command_runs
 from tests.support.deletions import generate_deletion_commands
 from tests.support.gangs import gang_commands
+from tests.support.growth_histories import generate_growth_commands
 from tests.support.pipelines import pipeline_commands
 from tests.support.shapes import GOLDEN, write_shapes
 from tests.support.state_machine import (
@@ -702,6 +703,7 @@ _LEVEL_4_MAKERS = (
     generate_command_runs,
     gang_commands,
     generate_deletion_commands,
+    generate_growth_commands,
 )
 
 

@@ -24,6 +24,7 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     group_branches_by_experiment,
     snapshot_config_and_branches,
 )
+from ringrift_cluster.diagnostics.growth import describe_attempt_outlook
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.branches import (
     BranchChange,
@@ -70,15 +71,23 @@ async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> Branch
     parents = sorted({group.parent for group in groups})
     snapshots = await read_state_per_key(call, lambda _: parents, _snapshot_config_unless_deleted, query)
     families = {family.parent: family for family in snapshots if family is not None}
+    outlooks = await read_state(call, lambda state: _describe_growth_attempts(state, groups), query)
     pools = {
         parent: call.services.ratings.get_combined_branch_ratings(family.table) for parent, family in families.items()
     }
     views = [
-        await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, pools[entry.parent])
+        await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, pools[entry.parent], outlooks)
         for entry in groups
         if entry.parent in families
     ]
     return BranchList(views, after)
+
+
+def _describe_growth_attempts(state: State, groups: list[ExperimentRuns]) -> dict[str, str]:
+    """Return the outlook of each group that is a growth attempt, by the name of its branch."""
+    names = (group.runs[0].branch for group in groups)
+    attempts = (state.branches[name] for name in names if name in state.index.growth_parents)
+    return {attempt.branch: describe_attempt_outlook(state, attempt) for attempt in attempts}
 
 
 def _snapshot_config_unless_deleted(state: State, parent: str) -> ConfigWithBranches | None:
@@ -92,7 +101,9 @@ def _list_group_and_run_names(group: ExperimentRuns) -> list[str]:
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _build_branch_view(family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings) -> BranchView:
+def _build_branch_view(
+    family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings, growth_outlooks: dict[str, str]
+) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
@@ -100,6 +111,10 @@ def _build_branch_view(family: ConfigWithBranches, group: ExperimentRuns, pool: 
         comparisons = []
         taken_over = any(run.taken_over is not None for run in group.runs)
         next_step = population_history.describe_next_step(population, running=running, taken_over=taken_over)
+    elif group.runs[0].growth:
+        # A growth attempt is judged at equal thinking time, not at equal machine time.
+        comparisons = []
+        next_step = growth_outlooks.get(group.runs[0].branch, "")
     else:
         comparisons = compare_experiment(family, group, pool)
         next_step = describe_next_step(family, group, comparisons)

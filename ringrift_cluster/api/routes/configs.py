@@ -15,6 +15,7 @@ from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
+from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,
@@ -88,13 +89,17 @@ def _build_config_view(state: State, key: str) -> ConfigView:
     control = state.config_controls.get(root) or ConfigControl(root)
     template = state.template(config.gate.stage.template)
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
+    # A pause and a growth attempt are both implemented by disabling the settings in effect.
+    stored_config = config
+    if control.paused or key in state.index.growth_parents:
+        stored_config = config_changes.decode_config(root, setting.value)
     own_jobs = (job for job in jobs if key in (job.config, state.index.root_config(job.config)))
     return ConfigView(
         config=key,
         parent=root if root != key else "",
         project=template.project if template else "",
         version=setting.version,
-        enabled=config_changes.decode_config(root, setting.value).enabled if control.paused else config.enabled,
+        enabled=stored_config.enabled,
         paused=control.paused,
         pause_reason=control.reason,
         paused_by=control.by,
@@ -105,6 +110,7 @@ def _build_config_view(state: State, key: str) -> ConfigView:
         overrides=config_changes.list_overrides(state, key),
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,
+        network=build_network_view(state, key),
     )
 
 

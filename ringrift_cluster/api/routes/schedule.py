@@ -109,7 +109,11 @@ def build_schedule_response(state: State) -> Schedule:
             for _, record in sorted(state.speeds.items())
         ],
         lately=_summarize_selfplay_diversity(state),
-        disabled=[key for key, config in state.configs().items() if not config.enabled],
+        disabled=[
+            key
+            for key, config in state.configs().items()
+            if not config.enabled and key not in state.index.growth_parents
+        ],
     )
 
 

@@ -26,7 +26,9 @@ DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
 MODEL_KINDS = ("Model", "Promotion")
 PLAYER_FIELDS = frozenset({"candidate", "champion", "model", "parent", "player", "previous", "winner"})
 #: Event kinds for --important: those that affect more than one work item, and permanent work item failures.
-IMPORTANT = "ModelPromoted,RolledBack,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel,Setting,Token,Operator"
+IMPORTANT = (
+    "ModelPromoted,RolledBack,NetworkGrow,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel,Setting,Token,Operator"
+)
 
 
 def list_cluster_events(

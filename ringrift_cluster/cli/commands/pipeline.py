@@ -16,6 +16,7 @@ from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.configs import ConfigView
 from ringrift_cluster.protocol.pipeline import PipelineStatus
+from statemachine.commands.growth import NetworkSize
 
 
 class ConfigDetails(PipelineStatus, frozen=True):
@@ -76,6 +77,8 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
             "limit": format_limits(view),
             "champion": overview.champion + rating,
             "games": f"{overview.games:,}",
+            "network": str(NetworkSize(view.network.channels, view.network.blocks)) if view.network else "",
+            "growth": view.network.growth if view.network else "",
             "branch of": view.parent,
             "project": view.project,
             "+version": view.version,

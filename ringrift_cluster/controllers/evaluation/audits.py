@@ -19,6 +19,7 @@ from ringrift_cluster.controllers.evaluation.time_limits import count_played_gro
 from statemachine.commands import Command
 from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import AddWork
+from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.feature_levels import MATCH_AUDITS, TEST_CONDITIONS
 from statemachine.indexes.matches import AUDIT
 from statemachine.jobs.results import AUDITED
@@ -88,6 +89,8 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
         return None
     if job.work not in state.work or match.voided:
         return None
+    if is_equal_time_pairing(state, match.config, match.result.a, match.result.b):
+        return None  # Another machine would play other games.
     audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
     if audit_name in state.work or match.match in state.index.audits:
         return None

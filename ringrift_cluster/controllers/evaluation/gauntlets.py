@@ -37,6 +37,7 @@ from statemachine.commands.reviews import RecheckVerdict
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
 from statemachine.evaluation.conditions import apply_conditions_of_test
+from statemachine.evaluation.equal_time import EQUAL_TIME, is_equal_time_test
 from statemachine.evaluation.verdicts import compute_gauntlet_verdict
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
@@ -184,9 +185,10 @@ def _queue_evaluations(
         games = concurrency.count_games_in_full_size_job(config)
     # At a low priority, a second opinion would starve if the only free node is the one that has already played.
     priority = None if urgent or is_held else get_rating_game_priority(config)
-    pairing = Pairing(
-        spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
-    )
+    player = rated_player_name(spec.candidate, config)
+    if is_equal_time_test(state, test):
+        player = f"{spec.candidate}@{EQUAL_TIME}"
+    pairing = Pairing(spec.config, player, spec.opponent, games, spec.gauntlet, priority)
     if urgent:
         return [*_build_gating_evaluations(state, config, test, pairing)]
     active_items = list_active_evaluations(state, spec.gauntlet)

@@ -132,7 +132,9 @@ def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tupl
 
     3. The pair whose games are most informative for all ratings, until the `rating_games` budget is spent.
     """
-    config_keys = (key, *state.index.branches.get(key, ()))
+    # The network of a growth attempt is rated only after the switch, which moves it to the parent config.
+    branch_keys = [name for name in state.index.branches.get(key, ()) if name not in state.index.growth_parents]
+    config_keys = (key, *branch_keys)
     available: set[str] = set()
     for config_key in config_keys:
         available.update(queries.available_models(state, config_key))

@@ -26,6 +26,11 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
 
     If the parent has taken over the branch, the parent's value from before the takeover is used.
     """
+    if step := branch.growth:
+        return [
+            OwnSetting("channels", str(step.larger.channels), str(step.smaller.channels)),
+            OwnSetting("blocks", str(step.larger.blocks), str(step.smaller.blocks)),
+        ]
     spec = branch.spec
     previous_settings = branch.taken_over.settings if branch.taken_over is not None else {}
     name = f"config/{spec.parent}"

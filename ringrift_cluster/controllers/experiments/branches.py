@@ -50,7 +50,8 @@ def explain_why_branch_is_stalled(state: State, branch: Branch) -> str:
         return conflict
     if branch.branch in state.paused_configs:
         return f"{branch.spec.parent} is paused"
-    config = state.config(branch.branch)
+    # The settings of a growth attempt are always disabled.
+    config = state.config(branch.spec.parent if branch.growth else branch.branch)
     if config is not None and not config.enabled:
         return f"config/{branch.spec.parent} is not enabled"
     for stage, names in _iter_failing_stages(state, branch):

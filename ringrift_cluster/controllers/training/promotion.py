@@ -33,6 +33,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.conditions import build_current_conditions
+from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
@@ -56,7 +57,12 @@ def run_gauntlets(state: State) -> list[Command]:
     for key, config in state.configs().items():
         regression_check = _get_regression_check_name(state, key)
         running_tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
-        tests = [test for test in running_tests if test.spec.gauntlet != regression_check]
+        # The `watch` and `growth` controllers advance their own tests.
+        tests = [
+            test
+            for test in running_tests
+            if test.spec.gauntlet != regression_check and not is_equal_time_test(state, test)
+        ]
         for test in tests:
             if key not in state.paused_configs or not is_pipeline_name(test.spec.gauntlet, key):
                 commands += _advance_gating_match(state, config, test)

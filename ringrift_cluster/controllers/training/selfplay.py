@@ -48,7 +48,7 @@ def queue_selfplay(state: State) -> list[Command]:
         if champions[key]:
             commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
         elif not any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
-            commands += _queue_initial_model_creation(state, key, config)
+            commands += queue_initial_model_creation(state, key, config)
     return commands
 
 
@@ -114,7 +114,7 @@ def divide_items_among_configs_by_share(
     return allocations
 
 
-def _queue_initial_model_creation(state: State, key: str, config: GameConfig) -> list[Command]:
+def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> list[Command]:
     name = choose_next_item_name(state, f"initial-{key}")
     if name is None:
         return []

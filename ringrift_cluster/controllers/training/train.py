@@ -77,17 +77,12 @@ def queue_training(state: State) -> list[Command]:
             continue
         current_item = find_unfinished_training_item(state, key)
         if current_item is not None:
-            if current_item.work.startswith(f"training-{key}-"):
-                commands += (
-                    _cancel_training_if_blocked(state, current_item)
-                    or _cancel_training_if_outdated(state, current_item)
-                    or _build_missing_post_training_items(state, config, current_item)
-                )
+            commands += repair_unfinished_training(state, config, current_item)
             continue
         if totals.untrained_game_count < config.training.games_between or has_trained_last_generation(state, key):
             continue
         if len(list_untested_candidates(state, key)) < config.training.max_candidates:
-            commands += _build_training_items(state, key, config, totals)
+            commands += build_training_items(state, key, config, totals)
     return commands
 
 
@@ -95,6 +90,17 @@ def find_unfinished_training_item(state: State, key: str) -> Work | None:
     """Return a config's unfinished training item or, after it, the item of the last stage that follows it."""
     unique = state.index.unique
     return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
+
+
+def repair_unfinished_training(state: State, config: GameConfig, item: Work) -> list[Command]:
+    """Cancel a training item of the pipeline that cannot or must not run, or queue its missing later stages."""
+    if not item.work.startswith(f"training-{item.spec.config}-"):
+        return []
+    return (
+        _cancel_training_if_blocked(state, item)
+        or _cancel_training_if_outdated(state, item)
+        or _build_missing_post_training_items(state, config, item)
+    )
 
 
 def _build_missing_post_training_items(state: State, config: GameConfig, training: Work) -> list[Command]:
@@ -108,7 +114,7 @@ def _build_missing_post_training_items(state: State, config: GameConfig, trainin
     return [item for item in later_items if item.work not in state.work]
 
 
-def _build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
+def build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
     settings = config.training
     name = _choose_next_training_item_id(state, f"training-{key}-g{totals.generations + 1}")

@@ -38,6 +38,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.evaluation.validations import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.feature_levels import BASELINE_CHECKS
 from statemachine.jobs.results import match_id_of_job
+from statemachine.models.networks import find_growth_attempt_of_model
 from statemachine.schema.jobs import Actual
 from statemachine.schema.matches import Faults, Match
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -130,7 +131,17 @@ def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     return is_available(state, digest) and find_failed_validation_item(state, key, digest) is None
 
 
+def _has_replaced_network(state: State, key: str, digest: str) -> bool:
+    """Return whether the pipeline trained a candidate from a network that a switch or a rollback has since replaced."""
+    if key not in state.index.growth_parents.values() or not state.models[digest].work.startswith(f"training-{key}-"):
+        return False
+    champion = queries.champion_digest(state, key)
+    return find_growth_attempt_of_model(state, digest) is not find_growth_attempt_of_model(state, champion)
+
+
 def _determine_baseline_check_result(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
+    if state.controller("validation").enabled and _has_replaced_network(state, key, digest):
+        return BaselineCheckResult("the config has changed to a network of another size")
     if (
         not state.cluster.supports(BASELINE_CHECKS)
         or not config.gate.baselines
