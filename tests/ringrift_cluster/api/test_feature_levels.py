@@ -12,6 +12,7 @@ from statemachine.commands.configs import PauseConfigAtLimit
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ResumeGauntlet
+from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel
@@ -77,6 +78,8 @@ async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx
 
 def test_every_gated_command_has_a_description() -> None:
     of_the_leader = {
+        StartGrowth,
+        SwitchNetwork,
         ConfirmSearch,
         ResumeGauntlet,
         RefuseModel,
