@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from math import isqrt, prod
 from typing import IO, Any
 
-from executors.engines import openspiel_defects, openspiel_samples
+from executors.engines import openspiel_defects, openspiel_samples, python_games
 from executors.engines.openspiel_samples import BrokenGameError
 from executors.engines.openspiel_strings import WRAPPED_GAME, GameString, parse_game_string
 
@@ -52,13 +52,17 @@ class OpenSpielGameProperties:
 def load(rules: str) -> Any:
     """Return the `pyspiel.Game` for a game string such as `hex(board_size=7)`. Raises UnsupportedGameError."""
     pyspiel = _import_pyspiel()
+    try:
+        python_games.register_python_games(rules)
+    except python_games.GameModuleError as error:
+        raise UnsupportedGameError(f"Cannot load the game {rules}: {error}.") from error
     name = rules.partition("(")[0].strip()
     if name not in pyspiel.registered_names():
         similar = get_close_matches(name.lower(), list_supported_game_names(), 1)
         hint = (
             f"did you mean {similar[0]}?" if similar else f"supported games: {', '.join(list_supported_game_names())}."
         )
-        raise UnsupportedGameError(f"OpenSpiel has no game named {name!r}; {hint}")
+        raise UnsupportedGameError(f"OpenSpiel has no game named {name!r}; {hint} {python_games.MISSING_GAME_ADVICE}")
     try:
         with _suppress_stderr():
             game = pyspiel.load_game(rules)

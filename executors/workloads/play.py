@@ -10,6 +10,7 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Generic
 
@@ -166,12 +167,14 @@ def main(arguments: Sequence[str]) -> None:
         spec = modelfile.read(args.model, args.config).spec
     except WorkloadError as error:
         raise WorkloadError(f"{OTHERS}: {error}") from error
-    game = games.load(args.config, spec.openspiel)
-    network = players.network(args.model, game, argparse.Namespace(device="cpu", threads=1))
-    opponent = ModelPlayer(game, network) if isinstance(game, DropK) else OpenSpielPlayer(game, network)
+    with redirect_stdout(sys.stderr):  # A user's game may print.
+        game = games.load(args.config, spec.openspiel)
+        network = players.network(args.model, game, argparse.Namespace(device="cpu", threads=1))
+        opponent = ModelPlayer(game, network) if isinstance(game, DropK) else OpenSpielPlayer(game, network)
     for line in sys.stdin:
         try:
-            response: object = opponent.turn(msgspec.json.decode(line)["moves"])
+            with redirect_stdout(sys.stderr):
+                response: object = opponent.turn(msgspec.json.decode(line)["moves"])
         except BadMove as error:
             response = {"error": str(error)}
         sys.stdout.write(msgspec.json.encode(response).decode() + "\n")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import msgspec
@@ -105,7 +106,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     parser.add_argument("file", type=Path)
     parser.add_argument("number", type=whole(1), help="number of the game in the file, starting at 1")
     args = parser.parse_args(arguments)
-    for position in read(args.file, args.number):
+    with redirect_stdout(sys.stderr):  # A user's game may print.
+        positions = read(args.file, args.number)
+    for position in positions:
         sys.stdout.write(msgspec.json.encode(position).decode() + "\n")
     return EXIT_OK
 

@@ -60,6 +60,11 @@ def pack_project(project: Project, place: Path) -> PackedCodeVersion:
         stages=sha256_of(manifest_file)[:16] if manifest_file.is_file() else "",
         model_build=shell_commands.prepare_model_build_commands(project.build) or UNSET,
     )
+    return PackedCodeVersion(version, archive, describe_packed_files(files))
+
+
+def describe_packed_files(files: checkout_files.CheckoutFiles) -> tuple[str, ...]:
+    """Return notes about excluded files, and about packed files that the user may not expect."""
     notes = [
         f"submodule {path} is empty; run `git submodule update --init` to fetch its files"
         for path in files.empty_submodules
@@ -68,7 +73,7 @@ def pack_project(project: Project, place: Path) -> PackedCodeVersion:
     notes += files.notices
     if files.untracked:
         notes.append(f"packed files that git does not track: {packing_rules.abbreviate_list(files.untracked)}")
-    return PackedCodeVersion(version, archive, tuple(notes))
+    return tuple(notes)
 
 
 def unpack_project(project: Project, packed: PackedCodeVersion, place: Path) -> Project:

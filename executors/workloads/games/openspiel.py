@@ -82,7 +82,8 @@ class OpenSpielGame:
         self.preference = np.ones(self.actions)
         self._hash_keys = np.random.default_rng(0).integers(2**64, size=self.planes * self.cells, dtype=np.uint64)
         # A search spends most of its own time in these calls, so the wrapper of OpenSpiel's C++ observer is skipped.
-        self._fill_tensor = getattr(self._observer, "_observation", self._observer).set_from
+        is_python_game = hasattr(self._game, "make_py_observer")
+        self._fill_tensor = (self._observer if is_python_game else self._observer._observation).set_from
 
     @cached_property
     def symmetries(self) -> tuple[Symmetry, ...]:

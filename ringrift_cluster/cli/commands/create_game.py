@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
-from executors.engines import openspiel_rules
+from executors.engines import openspiel_rules, python_games
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.configs import parse_assignments
 from ringrift_cluster.cli.commands.settings import By
+from ringrift_cluster.cli.commands.workload import game_module
 from ringrift_cluster.cli.commands.workload.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, Config, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
-from ringrift_cluster.config import openspiel_settings
+from ringrift_cluster.config import game_module_settings, openspiel_settings
 from ringrift_cluster.protocol.configs import ConfigChanged
 from statemachine.feature_levels import OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES
 from statemachine.settings import codec as settings_codec
@@ -38,6 +41,8 @@ class CreatedGame(msgspec.Struct, frozen=True):
     simulations: int
     #: Requirements that no current node satisfies, and doubts about the game, including OpenSpiel's own warnings.
     warnings: list[str] = []
+    #: The project that holds the game's code, if `--module` was given.
+    module: game_module.GameModuleSummary | None = None
 
 
 def create_config(
@@ -48,6 +53,9 @@ def create_config(
     ] = None,
     openspiel: Annotated[
         str | None, Option(help="OpenSpiel's name of the game, with any parameters, such as 'hex(board_size=7)'.")
+    ] = None,
+    module: Annotated[
+        Path | None, Option(help="Your own game for --openspiel: a Python file, or a directory with helper modules.")
     ] = None,
     copy_of: Annotated[
         str | None,
@@ -67,7 +75,8 @@ def create_config(
 ) -> None:
     """Create a config. Training starts immediately.
 
-    Specify either --openspiel or --from. To train your own code, use `projects add`.
+    Specify either --openspiel or --from. For your own OpenSpiel game, add --module. To train with your own
+    programs, use `projects add`.
 
     An OpenSpiel game must have perfect information and no chance. This machine and all nodes that run jobs need the
     package extra `openspiel`.
@@ -76,7 +85,12 @@ def create_config(
     new_values = parse_assignments(values or ())
     sizes = {"channels": channels, "blocks": blocks, "simulations": simulations}
     given_sizes = {field: value for field, value in sizes.items() if value is not None}
-    if openspiel is not None and copy_of is None:
+    if module is not None:
+        if openspiel is None or copy_of is not None:
+            raise fail("--module requires --openspiel with the game's name, and excludes --from.", EXIT_USAGE)
+        with game_module.pack_and_check_module(module, openspiel) as own_game:
+            _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game)
+    elif openspiel is not None and copy_of is None:
         _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by)
     elif openspiel is not None or copy_of is None:
         raise fail(
@@ -118,9 +132,10 @@ def _create_openspiel_config(
     *,
     gpu: bool,
     by: str,
+    own_game: game_module.CheckedGameModule | None = None,
 ) -> None:
     try:
-        facts = openspiel_rules.measure_game_properties(openspiel)
+        facts = own_game.properties if own_game else openspiel_rules.measure_game_properties(openspiel)
     except openspiel_rules.UnsupportedGameError as error:
         raise fail(str(error), EXIT_USAGE) from None
     if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
@@ -129,13 +144,21 @@ def _create_openspiel_config(
             "finish upgrading its nodes first.",
             EXIT_REFUSED,
         )
+    if level < OPENSPIEL_CORRECTIONS and (own_game or python_games.uses_bundled_game(facts.rules)):
+        raise fail(f"a game in Python {format_feature_level_requirement(OPENSPIEL_CORRECTIONS, level)}.", EXIT_REFUSED)
     sizes = replace(openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu), **given_sizes)
     config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu)
+    project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
+    if project:
+        config = game_module_settings.bind_config_to_project(config, project)
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
     setting = f"config/{name}"
     is_new = setting not in existing
     change = None
-    if is_new:
+    if is_new and own_game:
+        change = game_module.create_config_with_project(call.client, name, config, values, project, own_game, by)
+        has_this_config = True
+    elif is_new:
         for template_name, template in openspiel_settings.build_openspiel_job_templates().items():
             _create_setting_if_missing(call.client, f"template/{template_name}", template, by)
         if values:
@@ -163,6 +186,7 @@ def _create_openspiel_config(
         sizes.blocks,
         sizes.simulations,
         [*_list_game_warnings(facts, level), *describe_unmet_requirements(needs_by_stage, call.client.peers().peers)],
+        module=game_module.summarize_module(own_game, project) if own_game else None,
     )
     call.emit(result, lambda game: _format_created_game(game, change))
 
@@ -206,6 +230,8 @@ def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Ite
         f"{game.players} players, {game.actions:,} actions"
     )
     yield f"network: {game.channels} channels, {game.blocks} blocks; self-play: {game.simulations} simulations per move"
+    if game.module is not None:
+        yield from game_module.format_module_summary(game.module)
     if change is not None:
         yield from format_changed_values(change)
     yield from game.warnings

@@ -15,6 +15,7 @@ from executors.jobs.placeholder_roles import JOB_DIRECTORIES, NODE_CODE
 from executors.process.shim_client import ShimJobSpec
 from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.config.game_module_settings import build_game_module_templates
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.projects import manifest
@@ -55,9 +56,11 @@ SELECTED, OTHER = "5e" * 32, "07" * 32
 
 
 def shipped_templates() -> dict[str, Template]:
-    projects = [ROOT_DIR / "ringrift_cluster/deploy/starter", *sorted((ROOT_DIR / "examples").iterdir())]
+    examples = sorted(file.parent for file in ROOT_DIR.glob(f"examples/*/{manifest.FILE}"))
+    projects = [ROOT_DIR / "ringrift_cluster/deploy/starter", *examples]
     return {
         **builtin_job_templates(0),
+        "own-game-selfplay": build_game_module_templates("own-game")["own-game-selfplay"],
         version_players.TEMPLATE: version_players.build_version_match_job_template(),
         **{file.stem: manifest.load_builtin_template(file.stem) for file in sorted(manifest.TEMPLATES.glob("*.json"))},
         **{

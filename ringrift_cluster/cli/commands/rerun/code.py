@@ -16,7 +16,8 @@ from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.rerun.files import DownloadDirectory
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import ClientError
-from ringrift_cluster.projects import code_versions, manifest
+from ringrift_cluster.config.game_module_settings import is_game_module_template
+from ringrift_cluster.projects import code_versions, game_modules, manifest
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project, ProjectNotFound, ProjectStage
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.protocol.reruns import RerunSpec
@@ -39,6 +40,8 @@ def find_local_project(spec: RerunSpec, requested: Path | None) -> Project | Non
         if requested is not None:
             raise BadProject(f"its template {spec.work.spec.template} belongs to no project; omit --code")
         return None
+    if is_game_module_template(template):
+        return _find_local_game_module(spec, requested)
     if requested is not None:
         return _load_project(spec, requested.expanduser().resolve())
     registered = spec.checkouts.get(template.project) or template.tree
@@ -55,6 +58,16 @@ def find_local_project(spec: RerunSpec, requested: Path | None) -> Project | Non
         f"the working directory does not contain the project {template.project}; run the command in the project's "
         "directory, name that directory with --code, or add --original to run the uploaded code"
     )
+
+
+def _find_local_game_module(spec: RerunSpec, requested: Path | None) -> Project:
+    """Return a project without stages whose `checkout` is the file or directory of a user's OpenSpiel game."""
+    module = (requested or Path(spec.checkouts.get(spec.template.project, ""))).expanduser()
+    if requested is None and not (module.is_absolute() and module.exists()):
+        raise BadProject(
+            f"the game's module is not at {module}; name it with --code, or add --original to run the uploaded code"
+        )
+    return Project(module.absolute(), gpus=spec.job.needs.gpus > 0, configs=(), stages=(), loop={})
 
 
 def _is_copy_of_project(local: Project, spec: RerunSpec, registered: str) -> bool:
@@ -83,7 +96,8 @@ def prepare_program(
 ) -> Program:
     """Build the local project, or the job's code version if `project` is None. Raises BadProject and BuildFailed."""
     template, params = spec.template, spec.work.spec.params
-    if project is not None and spec.stage:
+    is_game_module = is_game_module_template(template)
+    if project is not None and spec.stage and not is_game_module:
         stage = _find_stage(project, spec.stage)
         if stage is None:
             raise BadProject(f"{project.checkout / FILE} has no stage [{spec.stage}]")
@@ -92,7 +106,10 @@ def prepare_program(
     if not spec.template.project:
         return Program(template, params)
     if project is not None:
-        packed = code_versions.pack_project(project, run_dir)
+        if is_game_module:
+            packed = game_modules.pack_game_module(project.checkout, run_dir)
+        else:
+            packed = code_versions.pack_project(project, run_dir)
         version, archive = packed.version, packed.file
     elif spec.version is not None:
         version, archive = spec.version, downloads.fetch(spec.version.digest)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, register_project
+from ringrift_cluster.cli.commands.workload.game_module_update import find_game_project, update_game_project
 from ringrift_cluster.cli.commands.workload.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
@@ -31,9 +32,13 @@ from statemachine.settings.projects import ProjectVersion
 def upload_project_code(
     call: CliContext,
     checkout: Annotated[
-        Path,
-        Argument(help="A directory in a registered project. Default: the current directory.", metavar="[DIRECTORY]"),
-    ] = Path(),
+        Path | None,
+        Argument(
+            help="A directory in a registered project, or the module of your own OpenSpiel game. "
+            "Default: the current directory.",
+            metavar="[DIRECTORY]",
+        ),
+    ] = None,
     trial: Annotated[
         bool | None,
         Option(
@@ -46,11 +51,17 @@ def upload_project_code(
 
     Running jobs keep their code version, and running tests keep their conditions.
     """
-    checkout = normalize_project_path(checkout)
+    given_path, checkout = checkout, normalize_project_path(checkout or Path())
     try:
         checkout = project.find_enclosing_project(checkout)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             current_settings = {row.name: row for row in client.settings().settings if row.version}
+            if game := find_game_project(current_settings, given_path, of_project):
+                if trial is False:
+                    raise BadProject("a game module is always checked before it is uploaded; omit --no-try")
+                version, is_new, notes = update_game_project(client, current_settings, game)
+                call.emit(WorkloadUpdateResult(game.name, version, is_new, notes), _format_update_result)
+                return
             checkout = find_registered_spelling(current_settings, checkout)
             projects = setting_changes.read_distributed_projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
