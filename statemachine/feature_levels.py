@@ -247,6 +247,8 @@ RETRY_AFTER_CHANGE = 5
 STOP_TARGETS = 5
 #: Nodes report the desktop memory and compute mode of their GPUs, and other use of a GPU can be tolerated.
 GPU_SHARING_REPORTS = 5
+#: The `cpu_slots` of a self-play job on a GPU are limited to its node's cores per GPU.
+GPU_JOB_CORES = 5
 #: When the requirements of a stage change, its unfinished and retried items get the new requirements.
 ITEMS_FOLLOW_STAGE_NEEDS = 5
 #: A config can be paused, can pause itself at a limit, and records the values that override those of its project.

@@ -217,7 +217,8 @@ MAX_GANG_NODES = 64
 class Needs(Value, frozen=True):
     """The resources that a job requires on a node while it runs."""
 
-    #: Number of CPU slots. A job with GPUs reserves none, and uses the value only as its number of threads.
+    #: Number of CPU slots. Self-play on a GPU reserves up to this many cores. For any other job with GPUs, the value
+    #: is only its number of threads.
     cpu_slots: Annotated[int, Meta(ge=0, le=1024)] = 1
     #: Number of GPUs.
     gpus: Annotated[int, Meta(ge=0, le=16)] = 0

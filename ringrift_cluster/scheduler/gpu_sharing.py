@@ -22,6 +22,7 @@ from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Gpu, Needs
 from statemachine.work.eligibility import find_placement_obstacle, free_gpus
+from statemachine.work.gpu_job_cores import count_node_cores, count_reserved_cores
 
 #: The work types whose GPU sharing is limited by measured throughput. Other types are limited by GPU memory.
 GPU_SHARING_TYPES = frozenset({"selfplay", "evaluation"})
@@ -137,6 +138,8 @@ def count_selfplay_jobs_fitting_node(state: State, peer: Peer, needs: Needs, max
                 job_limit = 1 if is_single_process else min(max_jobs(gpu.name), limits.jobs_per_gpu)
                 gpu_slots += _count_jobs_fitting_gpu(gpu, needs, job_limit)
         bounds.append(gpu_slots // needs.gpus)
+        if reserved_cores := count_reserved_cores(facts, "selfplay", needs):
+            bounds.append(count_node_cores(facts) // reserved_cores)
     elif needs.cpu_slots:
         bounds.append(facts.cpu_slots // needs.cpu_slots)
     return min(bounds)

@@ -27,6 +27,7 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_placement_obstacle, list_schedulable_free_gpus
+from statemachine.work.gpu_job_cores import asks_for_cores
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
@@ -67,8 +68,8 @@ class Allocation:
 class NodeRequirements(NamedTuple):
     """A work item's requirements on a node. If no node fits one item, no node fits any item with the same demand."""
 
-    #: The work type if it needs whole GPUs or fails to start on some node. Empty for all other types, which follow the
-    #: same placement rules.
+    #: The work type if it needs whole GPUs, reserves cores beside a GPU, or fails to start on some node. Empty for all
+    #: other types, which follow the same placement rules.
     work_type: str
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
@@ -82,7 +83,9 @@ class NodeRequirements(NamedTuple):
 def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
     """Return the demand of work items with the given type, config, resource needs and template."""
     is_sharing_measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
-    has_own_rules = work_type in WHOLE_GPU_TYPES or work_type in state.index.start_failures
+    has_own_rules = (
+        work_type in WHOLE_GPU_TYPES or asks_for_cores(work_type, needs) or work_type in state.index.start_failures
+    )
     return NodeRequirements(
         work_type if has_own_rules else "",
         needs,
@@ -315,7 +318,6 @@ def build_node_offer_calculator(
 
     def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
-        # The work type matters only for jobs that need whole GPUs.
         if (
             find_placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.missing_programs)
             is not None

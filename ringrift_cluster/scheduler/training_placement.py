@@ -42,6 +42,7 @@ from statemachine.work.eligibility import (
     needs_whole_gpu,
 )
 from statemachine.work.gang_members import gang_network
+from statemachine.work.gpu_job_cores import asks_for_cores
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
@@ -229,7 +230,7 @@ def needs_more_resources(state: State, large: Work, small: Work) -> bool:
     if not large_needs.gpus and not small_needs.gpus:
         return 0 < small_needs.cpu_slots < large_needs.cpu_slots
     if not large_needs.gpus or not small_needs.gpus:
-        # GPU jobs do not use CPU slots, so a GPU job and a CPU job do not compete.
+        # A GPU job never waits for a CPU job, and a CPU job of any size fits into the cores that one GPU job frees.
         return False
     if large_needs.gpus > small_needs.gpus:
         return True
@@ -328,6 +329,7 @@ def _job_uses_resource(job: Job, resource: str) -> bool:
     """Return whether a job uses a resource, which is identified by the code of a placement obstacle."""
     needs = job.needs
     amounts = {"slots": 0 if needs.gpus else needs.cpu_slots, "ram": needs.ram_bytes, "disk": needs.disk_bytes}
+    amounts["cores"] = amounts["slots"] or asks_for_cores(job.work_type, needs)
     return amounts.get(resource, 1) > 0
 
 

@@ -7,18 +7,19 @@ from heapq import merge
 from itertools import islice
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from statemachine.accounting import speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import START_LEASES
+from statemachine.feature_levels import GPU_JOB_CORES, START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Needs
-from statemachine.work import project_versions
+from statemachine.work import gpu_job_cores, project_versions
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     find_item_obstacle,
@@ -216,6 +217,9 @@ def create_fenced_job(
     elif spec.template:
         version = project_versions.version_for_template_name(txn.state, spec.template, spec.config)
     needs = txn.state.resource_needs(spec)
+    if gpus and txn.cluster.supports(GPU_JOB_CORES):
+        granted_slots = gpu_job_cores.count_granted_slots(txn.peers.require(peer).facts, spec.work_type, needs)
+        needs = replace(needs, cpu_slots=granted_slots)
     lease_ms = timing.lease_duration_ms(spec.work_type)
     if needs.nodes > 1:
         # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.

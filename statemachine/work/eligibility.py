@@ -16,6 +16,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs
+from statemachine.work.gpu_job_cores import describe_core_shortage
 
 #: Work types of which only one item per config may run at a time.
 EXCLUSIVE_TYPES = frozenset({"training", "initial"})
@@ -146,8 +147,9 @@ def find_placement_obstacle(
 ) -> Obstacle | None:
     """Return the reason that the scheduler will not place a job with these requirements on a node, if any.
 
-    This adds two rules to `find_node_obstacle`, neither of which the state machine enforces. A tournament host gets
-    other work only if the item selects it by name or by label. A multi-GPU job cannot use MIG instances.
+    This adds three rules to `find_node_obstacle`, none of which the state machine enforces. A tournament host gets
+    other work only if the item selects it by name or by label. A multi-GPU job cannot use MIG instances. Self-play on
+    GPUs reserves cores.
     """
     is_tournament_host = peer.role == SSH and TOURNAMENT in peer.facts.labels
     if is_tournament_host and peer.peer not in needs.peers and not {SSH, TOURNAMENT}.intersection(needs.labels):
@@ -160,6 +162,10 @@ def find_placement_obstacle(
         if whole_gpus < needs.gpus:
             text = f"{peer.peer} has too few suitable whole GPUs ({whole_gpus} free, {needs.gpus} needed)"
             return Obstacle("gpu", f"{text}; a program can use only one MIG instance")
+    if obstacle is None:
+        live_jobs = [job for job in jobs if job.actual in LIVE_JOB]
+        if shortage := describe_core_shortage(peer.facts, work_type, needs, live_jobs):
+            return Obstacle("cores", f"{peer.peer} has too few free cores: {shortage}")
     return obstacle
 
 

@@ -109,9 +109,11 @@ class Scenario:
 
 def build_game_config(*, nodes: int, promote: str, has_stages: bool) -> GameConfig:
     shared_gpu = Needs(gpus=1, vram_bytes=4 * GIB)
+    # The machines have 4 cores, so a job gets fewer cores than it asks for if its machine has two GPUs.
+    gpu_and_cores = Needs(cpu_slots=3, gpus=1, vram_bytes=4 * GIB) if nodes == 1 else shared_gpu
     return GameConfig(
         initial=Stage("run"),
-        selfplay=Selfplay(Stage("run", needs=shared_gpu), games_per_job=50, stock=2, ahead_games=WINDOW_GAMES),
+        selfplay=Selfplay(Stage("run", needs=gpu_and_cores), games_per_job=50, stock=2, ahead_games=WINDOW_GAMES),
         training=Training(
             Stage("train", needs=Needs(gpus=1, nodes=nodes), priority=100), games_between=200, window_games=WINDOW_GAMES
         ),

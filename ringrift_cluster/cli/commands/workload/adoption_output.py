@@ -90,11 +90,11 @@ def format_next_steps(value: AdoptionResult, config: str, dashboard_url: str) ->
 
 def _format_requirements(value: AdoptionResult) -> Iterable[Printable]:
     """Yield a table of the stages' requirements, then the warnings. A row names its config only if configs differ."""
-    rows = dict.fromkeys((entry.stage, format_needs(entry.needs)) for entry in value.requirements)
+    rows = dict.fromkeys((entry.stage, format_needs(entry.needs, entry.stage)) for entry in value.requirements)
     if len(rows) > len({stage for stage, _ in rows}):
         yield Table(
             ["config", "stage", "needs"],
-            ((entry.config, entry.stage, format_needs(entry.needs)) for entry in value.requirements),
+            ((entry.config, entry.stage, format_needs(entry.needs, entry.stage)) for entry in value.requirements),
         )
     elif len(distinct_needs := {needs for _, needs in rows}) == 1:
         yield f"every stage needs {distinct_needs.pop()}"

@@ -26,15 +26,18 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.gang_pools import iter_gang_pools_of_node
+from statemachine.work.gpu_job_cores import asks_for_cores
 
 
-def format_needs(needs: Needs) -> str:
+def format_needs(needs: Needs, work_type: str = "") -> str:
     """Describe requirements in a few words, such as `1 GPU, 8.0 GiB of RAM, label big`."""
     parts = []
     if needs.gpus:
         memory = f" with {format_byte_size(needs.vram_bytes)}" if needs.vram_bytes else ""
         parts.append(f"{needs.gpus} GPU{'s' * (needs.gpus != 1)}{memory}")
-        if needs.cpu_slots > 1:
+        if asks_for_cores(work_type, needs):
+            parts.append(f"up to {needs.cpu_slots} cores")
+        elif needs.cpu_slots > 1:
             parts.append(f"{needs.cpu_slots} threads without reserved CPU slots")
     else:
         parts.append(f"{needs.cpu_slots} CPU slot{'s' * (needs.cpu_slots != 1)}")
