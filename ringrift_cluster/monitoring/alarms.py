@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.failed_starts import find_failed_start_alarms
+from ringrift_cluster.monitoring.game_defects import find_game_defect_alarms
 from ringrift_cluster.monitoring.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.alarms import current, idle_gpus
@@ -19,6 +20,7 @@ def collect_active_alarms(state: State) -> tuple[Alarm, ...]:
         *find_late_work_alerts(state),
         *find_failed_start_alarms(state),
         *current.active_alarms(state),
+        *find_game_defect_alarms(state),
         *idle_gpus.idle_gpu_alarms(state),
     )
 

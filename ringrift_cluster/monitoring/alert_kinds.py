@@ -30,6 +30,7 @@ ALERT_KINDS: Mapping[str, str] = {
     "orphaned_files": "Nodes or buckets hold files of another cluster.",
     "training_state_unavailable": "Training is blocked: its newest saved state is unreachable, lost or orphaned.",
     "failing_selfplay": "The self-play jobs of a config keep failing.",
+    "defective_game": "A config trains an OpenSpiel game that is known to be played wrongly.",
     "failed_tests": "Candidate models have no gating decision because their evaluations failed.",
     "rolled_back": "A new champion lost to its predecessor, which was restored.",
     "strength_falling": "A champion's rating has fallen well below its peak of the last 24 hours.",

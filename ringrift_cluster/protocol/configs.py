@@ -64,6 +64,11 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     is_job_parameter: bool = False
     #: Whether the value was set individually, and therefore takes precedence over that of the project.
     is_overridden: bool = False
+    #: True for a parameter of the stage `initial` once the first model exists. `value` then applies only to copies of
+    #: the config and to branches that start from scratch.
+    is_fixed: bool = False
+    #: If `is_fixed` is true, the value with which the champion's network was created. Null if that is not recorded.
+    first_model_text: str | None = None
 
 
 class NetworkView(Struct, frozen=True):
@@ -109,6 +114,8 @@ class ConfigView(Struct, frozen=True, kw_only=True):
     clock_ms: int = 0
     #: Null unless the config has growth settings or is a growth attempt.
     network: NetworkView | None = None
+    #: The known defects of the config's game.
+    warnings: list[str] = []
 
 
 class ConfigList(Struct, frozen=True):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Raw, Struct
 
-from ringrift_cluster.protocol.base import DeduplicatedRequest
+from ringrift_cluster.protocol.base import DeduplicatedRequest, Outcome
 from statemachine.types import Id
 
 
@@ -35,6 +35,13 @@ class Change(DeduplicatedRequest, frozen=True, kw_only=True):
     expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
     #: The author of the change, which is recorded with it.
     by: Annotated[str, Meta(max_length=256)] = ""
+
+
+class SettingChanged(Outcome, frozen=True, omit_defaults=True):
+    """The result of a write to a setting."""
+
+    #: The reasons why the value may not have the expected effect. Omitted if there are none.
+    warnings: list[str] = []
 
 
 class SettingRemoval(DeduplicatedRequest, frozen=True, kw_only=True):

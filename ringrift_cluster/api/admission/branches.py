@@ -16,6 +16,7 @@ from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.controllers.experiments.population_rules import draw_initial_setting_values, parse_setting_range
+from ringrift_cluster.controllers.training import first_model
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.branches import MIN_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -44,12 +45,20 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
     is_new = f"{body.parent}.{body.name}" not in state.branches
+    from_scratch = changes_model_architecture(changes)
+    # The parent's setting may no longer describe its network. The control runs get that network, and the branch
+    # records the configured values as its own, so that all differences between the two are listed.
+    network_changes: dict[str, str] = {}
+    if from_scratch:
+        used_values = first_model.find_ineffective_initial_params(state, body.parent, config)
+        configured_values = first_model.read_configured_initial_params(state, config)
+        network_changes = {path: msgspec.json.encode(value).decode() for path, value in used_values.items()}
+        changes = {path: msgspec.json.encode(configured_values[path]).decode() for path in used_values} | changes
     if is_new and not body.version:
         changed_settings = build_branch_config(body.parent, parent_json, changes)
-        if changed_settings == build_branch_config(body.parent, parent_json, {}):
+        if changed_settings == build_branch_config(body.parent, parent_json, network_changes):
             message = f"a branch must differ from its parent, but {body.parent} already has these values"
             raise Problem(Code.INVALID, message)
-    from_scratch = changes_model_architecture(changes)
     names = [*_generate_run_names(body.name, body.runs)]
     controls = _generate_run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
     _reject_overlong_branch_names(body, (*names, *controls))
@@ -59,7 +68,7 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     version = _resolve_code_version(state, config, body.version) if body.version else ""
     machine_ms = round(body.gpu_hours * HOUR_MS)
     # If the branch is enabled while its parent is disabled, the control runs must be enabled too.
-    control_changes = {path: text for path, text in changes.items() if path == "enabled"}
+    control_changes = network_changes | {path: text for path, text in changes.items() if path == "enabled"}
 
     def build_run_spec(name: str) -> BranchSpec:
         return BranchSpec(f"{body.parent}.{name}", body.parent, body.name, machine_ms=machine_ms, anew=from_scratch)

@@ -14,6 +14,7 @@ from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
     is_job_parameter,
 )
+from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
@@ -22,7 +23,6 @@ from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ChangedValue, ConfigChange, NewConfig
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
-from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.configs import ChangeConfig, NewLimit
 from statemachine.errors import Code
@@ -174,17 +174,15 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
         for path in dict.fromkeys([*values_by_path, *changed_paths])
     ]
-    warnings = [warning for change in changes if (warning := _describe_doubtful_change(state, key, change))]
-    return _Edit(new_config, overrides, changes, warnings)
+    warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
+    return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
 
 
-def _describe_doubtful_change(state: State, key: str, change: ChangedValue) -> str:
+def _describe_doubtful_change(change: ChangedValue) -> str:
     if not is_job_parameter(change.path) or change.new is None or change.new == change.old:
         return ""
     if change.old is not None and _is_number(change.old) and not _is_number(change.new):
         return f"{change.path} was a number, but the program now receives the text {change.new!r}"
-    if change.path.startswith("initial.") and queries.champion_digest(state, key):
-        return f"{change.path} affects only the first model, and {key} already has one"
     return ""
 
 

@@ -15,7 +15,9 @@ from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
+from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
+from ringrift_cluster.monitoring.game_defects import list_game_defects
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,
@@ -30,6 +32,7 @@ from ringrift_cluster.protocol.configs import (
     NewConfig,
 )
 from ringrift_cluster.protocol.problems import Problem
+from statemachine import queries
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.errors import Code
 from statemachine.feature_levels import CONFIG_CONTROLS
@@ -65,6 +68,8 @@ def get_config(state: CurrentState, name: str, query: Query[View]) -> ConfigView
     view = _build_config_view(state, name)
     config = state.configs()[name]
     parameters = ConfigParameters(state, replace(config, enabled=view.enabled))
+    champion = queries.champion_digest(state, name)
+    first_model_params = read_first_model_params(state, champion, config)
     entries = [
         ConfigParameter(
             name=parameters.find_shortest_name(path),
@@ -73,6 +78,8 @@ def get_config(state: CurrentState, name: str, query: Query[View]) -> ConfigView
             text=parameters.texts[path],
             is_job_parameter=is_job_parameter(path),
             is_overridden=path in view.overrides or path.rpartition(".")[0] in view.overrides,
+            is_fixed=bool(champion) and path.startswith(INITIAL_PARAMS),
+            first_model_text=first_model_params.get(path),
         )
         for path, value in parameters.values.items()
     ]
@@ -110,6 +117,7 @@ def _build_config_view(state: State, key: str) -> ConfigView:
         overrides=config_changes.list_overrides(state, key),
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,
+        warnings=list_game_defects(config),
         network=build_network_view(state, key),
     )
 

@@ -12,6 +12,7 @@ from executors.drivers.ssh.address import parse_host_address
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
+from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
@@ -24,7 +25,7 @@ from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting, decode_untyped_json
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
+from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
@@ -115,7 +116,7 @@ def get_setting(state: CurrentState, name: str, query: Query[View]) -> SettingVi
 
 
 @router.put("/settings/{name:any}", dependencies=[ADMIN])
-async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
+async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> SettingChanged:
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
@@ -144,10 +145,12 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
             parse_host_address(decoded)
         except ValueError as error:
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
+    warnings: list[str] = []
     if isinstance(decoded, GameConfig):
         config = decoded
         if reason := await read_state(call, lambda state: work_defaults.describe_invalid_stage_params(state, config)):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
+        warnings = await read_state(call, lambda state: list_config_warnings(state, name.partition("/")[2], config))
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded
         if reason := await read_state(
@@ -157,7 +160,8 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
     await require_feature_level_for_setting(call, name, decoded)
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
-    return await commit_deduplicated(call, command, body.request_id)
+    outcome = await commit_deduplicated(call, command, body.request_id)
+    return SettingChanged(outcome.result, outcome.index, warnings)
 
 
 def _normalize_machine_price_in_json(name: str, text: str) -> str:

@@ -27,6 +27,7 @@ from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged, ConfigView, match_parameter_paths
 from ringrift_cluster.protocol.overview import ConfigOverview
+from statemachine.settings.branches import INITIAL
 
 app = Group(
     help="""Create, change and pause the games that are being trained.
@@ -85,7 +86,7 @@ def print_config_value(
     if len(paths) > 1:
         candidates = ", ".join(parameters[path].name for path in paths)
         raise fail(f"{name!r} is ambiguous in {config}; specify one of {candidates}.", EXIT_USAGE)
-    call.emit(parameters[paths[0]], lambda parameter: [parameter.text])
+    call.emit(parameters[paths[0]], lambda parameter: [parameter.first_model_text or parameter.text])
 
 
 def parse_assignments(assignments: Iterable[str]) -> dict[str, str]:
@@ -125,7 +126,8 @@ def _format_change(result: ConfigChanged) -> Iterable[Printable]:
     view = result.config
     yield f"changed {view.config}" if result.changed else f"{view.config} is unchanged"
     yield from format_changed_values(result)
-    if any(value.old != value.new and value.path not in LIMIT_NAMES.values() for value in result.values):
+    changed_paths = {value.path for value in result.values if value.old != value.new} - set(LIMIT_NAMES.values())
+    if any(not path.startswith(INITIAL) for path in changed_paths):
         yield "work that is queued from now on uses the new values"
     if view.paused:
         yield f"{view.config} is paused; run `ringrift-node resume {view.config}` to continue"

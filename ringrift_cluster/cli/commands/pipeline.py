@@ -11,7 +11,7 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
-from ringrift_cluster.cli.render.configs import format_limits, format_pause
+from ringrift_cluster.cli.render.configs import format_limits, format_parameter_value, format_pause
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.configs import ConfigView
@@ -84,6 +84,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
             "+version": view.version,
         }
     )
+    yield from (f"warning: {warning}" for warning in view.warnings)
     yield ""
     yield Table.from_objects(details.configs[0].stages, "stage running pending state")
     yield ""
@@ -95,7 +96,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
     parameters.sort(key=lambda parameter: not parameter.is_job_parameter)
     yield Table(
         ["parameter", "value", "path"],
-        ([entry.name, entry.text + " (set)" * entry.is_overridden, entry.path] for entry in parameters),
+        ([entry.name, format_parameter_value(entry), entry.path] for entry in parameters),
     )
     if not view.parent:
         yield ""

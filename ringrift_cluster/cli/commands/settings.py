@@ -24,7 +24,7 @@ from ringrift_cluster.config.prices import PRICE_FIELDS, parse_price
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.setting_units import format_setting_units, parse_setting_units
-from ringrift_cluster.protocol.settings import SettingView
+from ringrift_cluster.protocol.settings import SettingChanged, SettingView
 from statemachine.cluster.tombstones import SEED_AUTHOR
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
@@ -109,7 +109,12 @@ def replace_setting(
         fields = parse_setting_units(setting_storage_key(name), fields)
     encoded = msgspec.Raw(msgspec.json.encode(fields))
     outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
-    call.emit(outcome, make_outcome_renderer(f"{name} is set"))
+    call.emit(outcome, partial(_format_changed_setting, f"{name} is set"))
+
+
+def _format_changed_setting(confirmation: str, outcome: SettingChanged) -> Iterable[Printable]:
+    yield confirmation
+    yield from (f"warning: {warning}" for warning in outcome.warnings)
 
 
 @app.command("change")
@@ -139,7 +144,7 @@ def change_setting_fields(
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
-    call.emit(outcome, make_outcome_renderer(f"changed {name}: {', '.join(fields)}"))
+    call.emit(outcome, partial(_format_changed_setting, f"changed {name}: {', '.join(fields)}"))
 
 
 def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:

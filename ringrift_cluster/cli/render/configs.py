@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_duration, format_time_ago
-from ringrift_cluster.protocol.configs import ChangedValue, ConfigChanged, ConfigLimit, ConfigView
+from ringrift_cluster.protocol.configs import ChangedValue, ConfigChanged, ConfigLimit, ConfigParameter, ConfigView
 from statemachine.commands.configs import LimitKind
 
 
@@ -32,6 +32,15 @@ def format_pause(config: ConfigView) -> str:
     return (
         f"paused {format_time_ago(config.paused_at_ms, config.clock_ms)}".removesuffix(" now").strip() + author + reason
     )
+
+
+def format_parameter_value(parameter: ConfigParameter) -> str:
+    """Format the value that is in effect, which for a parameter of the first model may not be the configured one."""
+    if parameter.is_fixed and parameter.first_model_text is None:
+        return f"{parameter.text} (for new networks)"
+    if parameter.first_model_text not in (None, parameter.text):
+        return f"{parameter.first_model_text} ({parameter.text} for new networks)"
+    return parameter.text + " (set)" * parameter.is_overridden
 
 
 def format_changed_values(result: ConfigChanged) -> Iterator[str]:

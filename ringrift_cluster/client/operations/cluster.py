@@ -25,7 +25,7 @@ from ringrift_cluster.protocol.costs import CostQuery, CostTable
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History, HistoryQuery
 from ringrift_cluster.protocol.overview import Overview, OverviewQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
+from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.status import Status
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
 from statemachine.replica import ReplicaStatus
@@ -102,13 +102,15 @@ class ClusterOperations(OperationGroup):
         return self.session.get(build_resource_path("settings", name), SettingView, view)
 
     @operation
-    def change_setting(self, name: str, value: object, *, expected_version: int = -1, by: str = "") -> Flow[Outcome]:
+    def change_setting(
+        self, name: str, value: object, *, expected_version: int = -1, by: str = ""
+    ) -> Flow[SettingChanged]:
         """Set a cluster setting. With `expected_version`, the write succeeds only if the setting still has that
         version.
         """
         encoded = value if isinstance(value, Raw) else Raw(msgspec.json.encode(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
-        return self.session.send_write(build_resource_path("settings", name), Outcome, body, method="PUT")
+        return self.session.send_write(build_resource_path("settings", name), SettingChanged, body, method="PUT")
 
     @operation
     def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:

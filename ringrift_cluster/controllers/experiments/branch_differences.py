@@ -6,10 +6,12 @@ from typing import Any
 
 import msgspec
 
+from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object
+from statemachine import queries
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
@@ -38,8 +40,10 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     config = settings_codec.decode_setting_json(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
     overrides = [
-        OwnSetting(path, _format_value(new), format_current_config_field(state, spec.parent, config, path))
+        OwnSetting(path, _format_value(new), _format_parent_value(state, branch, config, path))
         for path, new in _decode_overrides(branch)
+        # The initial parameters of a control run only reproduce the parent's network.
+        if not (spec.control and path.startswith(INITIAL_PARAMS))
     ]
     for name, project in state.projects().items():
         branch_version = project.find(spec.version)
@@ -56,6 +60,16 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
 
 def _decode_overrides(branch: Branch) -> list[tuple[str, Any]]:
     return [(path, msgspec.json.decode(text)) for path, text in branch.spec.changes.items()]
+
+
+def _format_parent_value(state: State, branch: Branch, config: GameConfig, path: str) -> str:
+    """Return the value that is in effect, which for a parameter of the first model may not be the configured one."""
+    parent = branch.spec.parent
+    value = format_current_config_field(state, parent, config, path)
+    champion = branch.taken_over.before if branch.taken_over else queries.champion_digest(state, parent)
+    if not champion or not path.startswith(INITIAL_PARAMS):
+        return value
+    return read_first_model_params(state, champion, config).get(path, value and f"{value} (for new networks)")
 
 
 def format_current_config_field(state: State, key: str, config: GameConfig, path: str) -> str:

@@ -333,12 +333,13 @@ class _ProjectRegistration:
             notes = notes + code_versions.build_version_notes(self.project, packed)
         initial_models = upload_initial_models(self._client, self.project, trials, self._level) if succeeded else {}
         for name in written:
-            self._client.change_setting(
+            outcome = self._client.change_setting(
                 name,
                 new_settings[name],
                 expected_version=latest_configs[name].version if name in latest_configs else -1,
                 by=extended_settings[name].by if name in extended_settings else "adopt",
             )
+            notes = notes + outcome.warnings
         for key, digest in initial_models.items():
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
         if succeeded and (written or packed):

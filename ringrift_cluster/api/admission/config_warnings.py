@@ -1,0 +1,49 @@
+"""Warns about the changes of a config that are valid, but do not do what the user expects."""
+
+from __future__ import annotations
+
+import shlex
+
+from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
+from ringrift_cluster.monitoring.game_defects import list_game_defects
+from statemachine import queries
+from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+
+
+def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
+    """Return the warnings for writing the setting of a new or an existing config."""
+    return [*_describe_ineffective_changes(state, key, new_config), *list_game_defects(new_config)]
+
+
+def _describe_ineffective_changes(state: State, key: str, new_config: GameConfig) -> list[str]:
+    config = state.config(key)
+    if config is None or not (reason := _explain_why_first_model_is_fixed(state, key)):
+        return []
+    old_values = read_configured_initial_params(state, config)
+    used_values = read_first_model_params(state, queries.champion_digest(state, key), config)
+    changes = {
+        path: value
+        for path, value in read_configured_initial_params(state, new_config).items()
+        if value not in (old_values.get(path), used_values.get(path))
+    }
+    if not changes:
+        return []
+    advice = f"run `ringrift-node branch start {key} NAME {_format_assignments(changes)}`"
+    # Without a record of the first model, a branch can be compared only with the parent's setting.
+    if restored := {path: old_values[path] for path in changes if path in old_values and path not in used_values}:
+        advice = f"run `ringrift-node configs set {key} {_format_assignments(restored)}`, and then {advice}"
+    return [f"changing {', '.join(changes)} has no effect on {key}, because {reason}; to train a new network, {advice}"]
+
+
+def _explain_why_first_model_is_fixed(state: State, key: str) -> str:
+    if queries.champion_digest(state, key):
+        return "its first model already exists"
+    if any(state.index.count_open_items("initial", key, status) for status in (WorkStatus.PENDING, *LIVE_WORK)):
+        return "its first model is already being created, unless that work fails"
+    return ""
+
+
+def _format_assignments(values: dict[str, str]) -> str:
+    return shlex.join(f"{path}={value}" for path, value in values.items())
