@@ -23,6 +23,8 @@ GIB = 1 << 30
 WINDOW_BYTES = 3 * GIB
 #: Number of times that training samples each new position.
 SAMPLES_PER_POSITION = 4
+#: The most cores that a self-play job on a GPU uses for its search processes. A smaller machine grants fewer.
+GPU_SELFPLAY_CORES = 8
 
 
 def build_openspiel_job_templates() -> dict[str, Template]:
@@ -43,7 +45,10 @@ def build_openspiel_game_config(
     def bind_stage_to_game(stage: Stage) -> Stage:
         return replace(stage, template=f"{OPENSPIEL}-{stage.template}", params={**stage.params, OPENSPIEL: facts.rules})
 
-    if not gpu:
+    if gpu:
+        stage = replace(config.selfplay.stage, needs=replace(needs, cpu_slots=GPU_SELFPLAY_CORES))
+        config = replace(config, selfplay=replace(config.selfplay, stage=stage))
+    else:
         # With the default amounts, these matches would take more CPU time than self-play and training together.
         gate = replace(config.gate, watch_games=2 * sizes.floor_games, rating_games=2 * sizes.floor_games)
         config = replace(config, gate=gate)
@@ -98,16 +103,18 @@ def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool 
     if not gpu:
         return sizes
     window_positions = min(2_000_000, WINDOW_BYTES // facts.position_bytes)
+    games_between = convert_positions_to_games(window_positions // 8, max_games=20_000)
     return replace(
         sizes,
         channels=96,
         blocks=8,
         simulations=64,
-        games_per_job=256,
+        # The usual size of a job with all its cores. The autoscaler estimates the demand from it until jobs run.
+        games_per_job=games_between,
         concurrent_games=256,
         job_ms=120_000,
         stock=1,
-        games_between=convert_positions_to_games(window_positions // 8, max_games=20_000),
+        games_between=games_between,
         window_games=convert_positions_to_games(window_positions, max_games=160_000),
         window_growth=0,
         steps=1000 * facts.plies * SAMPLES_PER_POSITION // 512 + 1,
@@ -117,7 +124,8 @@ def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool 
             convert_positions_to_games(5_000_000): "0.001",
             convert_positions_to_games(50_000_000): "0.0003",
         },
-        groups_per_job=50,
+        # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
+        groups_per_job=max(convert_positions_to_games(16_000, max_games=256) // group, 50),
         floor_games=200,
         cap_games=2_000,
         baseline_games=200,
