@@ -108,7 +108,8 @@ def _import_and_list_games(pyspiel: Any, directory: Path, rules: str) -> set[str
     """Import the user's module, and return the names of the games that it registers. Raises GameModuleError."""
     if python_games.uses_bundled_game(rules):
         python_games.register_bundled_games()
-    built_in_names, names = set(pyspiel.registered_names()), set()
+    built_in_names = set(pyspiel.registered_names())
+    names: set[str] = set()
     register_game = pyspiel.register_game
 
     def record_and_register_game(game_type: Any, creator: Any) -> None:
@@ -125,8 +126,9 @@ def _import_and_list_games(pyspiel: Any, directory: Path, rules: str) -> set[str
         pyspiel.register_game = register_game
     if not names:
         raise GameModuleError(
-            f"importing {file.relative_to(directory)} registers no game; call `pyspiel.register_game` at the top level "
-            'of the file, not in a function or under `if __name__ == "__main__"`'
+            f"importing {file.relative_to(directory)} registers no game; call "
+            "`pyspiel.register_game(GAME_TYPE, YourGameClass)` at the top level of the file, not in a function or "
+            'under `if __name__ == "__main__"`'
         )
     if clashes := names & built_in_names:
         raise GameModuleError(f"OpenSpiel already has a game named {min(clashes)!r}; choose another `short_name`")
@@ -164,6 +166,8 @@ def measure_moves_per_second(game: Any) -> int:
 def _suggest_fix(error: BaseException) -> str:
     if "Unable to cast Python instance" in str(error):
         return "; a method returned the wrong type: `_legal_actions` and `returns` must return lists of numbers"
+    if "pure virtual function" in str(error):
+        return "; define this method in your class"
     return ""
 
 

@@ -12,6 +12,7 @@ import re
 import sys
 import traceback
 from functools import cache
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
 #: The variable that holds the path of the user's game: a Python file, or a directory that contains one.
@@ -21,7 +22,7 @@ BUNDLED_PREFIX = "python_"
 MISSING_GAME_ADVICE = (
     f"For your own game, add --module FILE to `configs create`, or set {MODULE_VARIABLE}=FILE for other programs."
 )
-_REGISTRATION = re.compile(rb"^[^#\n]*\bregister_game\b", re.MULTILINE)
+_REGISTRATION = re.compile(rb"(?:^|\r)[^#\r\n]*\bregister_game\b", re.MULTILINE)
 _TEST_FILE = re.compile(r"test_.*|.*_test")
 
 
@@ -59,14 +60,13 @@ def import_game_module(path: Path, rules: str) -> Path:
 
 def find_game_file(directory: Path, rules: str) -> Path:
     """Return the Python file in a directory that registers the game. Raises GameModuleError."""
-    sources = {
-        file: source
-        for file in sorted(directory.rglob("[!.]*.py"))
-        if file.is_file() and _REGISTRATION.search(source := file.read_bytes())
-    }
+    files = sorted(file for file in directory.rglob("[!.]*.[pP][yY]") if file.is_file())
+    if len(files) == 1:
+        return files[0]  # Importing it gives the better error, for example about its encoding.
+    sources = {file: source for file in files if _REGISTRATION.search(source := file.read_bytes())}
     if not sources:
         raise GameModuleError(
-            "the module registers no game; end its file with `pyspiel.register_game(GAME_TYPE, YourGameClass)`"
+            "no Python file registers a game; end one with `pyspiel.register_game(GAME_TYPE, YourGameClass)`"
         )
     names = re.findall(r"(\w+)\s*(?:\(|$)", rules)
     quoted_names = [f"{quote}{name}{quote}".encode() for name in names for quote in "'\""]
@@ -96,17 +96,18 @@ def _import_file(file: Path, root: Path) -> None:
         else:
             _execute_file_as_module(file)
     except (Exception, SystemExit) as error:  # The user's code can raise anything.
-        raise GameModuleError(f"the module cannot be imported: {describe_exception(error, root)}") from error
+        advice = "; save the file as UTF-8" if re.search("null bytes|'utf-8' codec", str(error)) else ""
+        raise GameModuleError(f"the module cannot be imported: {describe_exception(error, root)}{advice}") from error
 
 
 def _execute_file_as_module(file: Path) -> None:
     # Unlike an import statement, this accepts any file name, such as `game.v2.py`.
-    spec = importlib.util.spec_from_file_location(file.stem, file)
-    if spec is None or spec.loader is None:
-        raise ImportError(f"{file.name} is not a Python file")
+    loader = SourceFileLoader(file.stem, str(file))
+    spec = importlib.util.spec_from_file_location(file.stem, file, loader=loader)
+    assert spec is not None  # It is None only without a loader.
     module = importlib.util.module_from_spec(spec)
     sys.modules.setdefault(file.stem, module)
-    spec.loader.exec_module(module)
+    loader.exec_module(module)
 
 
 def describe_exception(error: BaseException, root: Path) -> str:

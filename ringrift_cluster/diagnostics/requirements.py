@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 
+from ringrift_cluster.config.game_module_settings import is_game_module_template
 from ringrift_cluster.protocol.setting_fields import list_stage_paths
 from ringrift_cluster.scheduler.shortfalls import MIB, Shortfall
 from statemachine.feature_levels import ITEMS_FOLLOW_STAGE_NEEDS
@@ -60,7 +61,7 @@ def _describe_stage_change(state: State, config: GameConfig, item: Work, assignm
     key = branch.spec.parent if branch else spec.config
     text = f"run `ringrift-node settings change config/{key} {path}.needs.{assignment}`"
     template = state.template(spec.template)
-    if template is not None and template.project:
+    if template is not None and template.project and not is_game_module_template(template):
         text += " (and change the stage's `needs` in ringrift.toml)"
     return text
 

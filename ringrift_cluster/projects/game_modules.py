@@ -32,7 +32,7 @@ def pack_game_module(module: Path, place: Path) -> PackedCodeVersion:
     """Pack a Python file, or a directory with helper modules, into an archive in `place`. Raises BadProject."""
     if not module.exists():
         raise BadProject(f"{module} does not exist; expected a Python file or a directory")
-    if not module.is_dir() and module.suffix != ".py":
+    if not module.is_dir() and not is_python_file_name(module):
         raise BadProject(f"{module} is not a Python file; expected a name that ends in .py, or a directory")
     archive = place / "game.tar.gz"
     try:
@@ -49,6 +49,10 @@ def pack_game_module(module: Path, place: Path) -> PackedCodeVersion:
         raise BadProject(f"cannot pack {module}: {error}") from error
     version = ProjectVersion(sha256_of(archive), files.commit, files.clean, time.time_ns() // 1_000_000)
     return PackedCodeVersion(version, archive, code_versions.describe_packed_files(files))
+
+
+def is_python_file_name(path: Path) -> bool:
+    return path.suffix.lower() == ".py"
 
 
 def unpack_game_module(archive: Path, tree: Path) -> Path:

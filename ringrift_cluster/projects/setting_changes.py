@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
+from ringrift_cluster.config.game_module_settings import is_game_module_template
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.manifest import derive_project_name, hash_checkout_path
 from ringrift_cluster.projects.requirements import StageRequirements, read_stage_requirements
@@ -37,6 +38,15 @@ def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     }
 
 
+def read_game_projects(settings: Settings) -> dict[str, ProjectVersions]:
+    """Return the projects that hold a user's OpenSpiel game, by name."""
+    rows = (row for name, row in settings.items() if name.startswith("template/"))
+    templates = (msgspec.json.decode(row.value, type=Template) for row in rows)
+    names = {template.project for template in templates if is_game_module_template(template)}
+    projects = read_distributed_projects(settings)
+    return {name: versions for name, versions in projects.items() if name in names}
+
+
 def find_active_code_version(settings: Settings, project: str) -> ProjectVersion | None:
     """Return the code version that a project's new jobs run, or None for a new project."""
     versions = read_distributed_projects(settings).get(project)
@@ -46,7 +56,12 @@ def find_active_code_version(settings: Settings, project: str) -> ProjectVersion
 def choose_project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
     registered = read_distributed_projects(settings)
-    directories = {name: Path(versions.checkout) for name, versions in registered.items() if versions.checkout}
+    games = read_game_projects(settings)  # A game's directory can also be a project of its own.
+    directories = {
+        name: Path(versions.checkout)
+        for name, versions in registered.items()
+        if versions.checkout and name not in games
+    }
     for name, directory in directories.items():
         if directory == checkout:
             return name

@@ -109,7 +109,8 @@ def test_the_adapter_reads_a_python_observer_with_any_attributes(monkeypatch: py
         ({"rules.py": REGISTRATION, "rules_test.py": REGISTRATION, "._rules.py": REGISTRATION}, "rules.py"),
         ({"a.py": f"'mine'\n{REGISTRATION}", "b.py": f"'other'\n{REGISTRATION}"}, "a.py"),
         ({"a.py": REGISTRATION, "b.py": REGISTRATION}, None),
-        ({"mine.py": f"# {REGISTRATION}"}, None),
+        ({"RULES.PY": f"# Old line ends\r{REGISTRATION}", "helper.py": ""}, "RULES.PY"),
+        ({"mine.py": f"# {REGISTRATION}", "helper.py": ""}, None),
     ],
 )
 def test_the_file_that_registers_the_game_is_found(tmp_path: Path, files: dict[str, str], expected: str | None) -> None:

@@ -25,7 +25,6 @@ from ringrift_cluster.protocol.projects import NewVersion
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
-from statemachine.settings.templates import Template
 from statemachine.work.project_versions import PROJECT
 
 #: Leaves room for a number and the name of a stage in the names of the project's templates.
@@ -81,19 +80,10 @@ def fetch_stored_settings(client: Client) -> Settings:
     return {row.name: row for row in client.settings().settings if row.version}
 
 
-def read_game_projects(settings: Settings) -> dict[str, ProjectVersions]:
-    """Return the projects that hold a user's game, by name."""
-    rows = (row for name, row in settings.items() if name.startswith("template/"))
-    templates = (msgspec.json.decode(row.value, type=Template) for row in rows)
-    names = {template.project for template in templates if game_module_settings.is_game_module_template(template)}
-    projects = setting_changes.read_distributed_projects(settings)
-    return {name: versions for name, versions in projects.items() if name in names}
-
-
 def choose_game_project(client: Client, config: str, game: CheckedGameModule) -> str:
     """Return the project of a config's game. A new config never gets a project whose code another config runs."""
     settings = fetch_stored_settings(client)
-    game_projects = read_game_projects(settings)
+    game_projects = setting_changes.read_game_projects(settings)
     for name, versions in game_projects.items():
         if config not in setting_changes.list_project_game_configs(settings, name):
             continue

@@ -16,6 +16,7 @@ from ringrift_cluster.cli.commands.workload import game_module
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.config.openspiel_settings import OPENSPIEL
 from ringrift_cluster.projects import game_modules, manifest, setting_changes
+from ringrift_cluster.projects.game_modules import is_python_file_name
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.project_paths import is_same_directory, normalize_project_path
 from ringrift_cluster.projects.setting_changes import Settings
@@ -36,7 +37,7 @@ def find_game_project(settings: Settings, given_path: Path | None, project: str)
     Raises BadProject.
     """
     path = normalize_project_path(given_path or Path())
-    modules = {name: Path(entry.checkout) for name, entry in game_module.read_game_projects(settings).items()}
+    modules = {name: Path(entry.checkout) for name, entry in setting_changes.read_game_projects(settings).items()}
     if project:
         if project not in modules:
             return None
@@ -45,13 +46,16 @@ def find_game_project(settings: Settings, given_path: Path | None, project: str)
             return GameProject(project, path)
         if _is_at_module(path, module):
             return GameProject(project, module)
-        return GameProject(project, path / module.name if module.suffix == ".py" else path)
-    names = [name for name, module in modules.items() if is_same_directory(str(module), path)]
+        return GameProject(project, path / module.name if is_python_file_name(module) else path)
+    projects = setting_changes.read_distributed_projects(settings)
+    names = [name for name, entry in projects.items() if is_same_directory(entry.checkout, path)]
+    if names and modules.keys().isdisjoint(names):
+        return None
     if not names and path.exists() and not _is_in_other_project(settings, path):
         names = [name for name, module in modules.items() if _is_at_module(path, module)]
     if len(names) > 1:
-        raise BadProject(f"the projects {', '.join(names)} have their game in {path}; select one with --project")
-    if not names and path.suffix == ".py" and not path.is_dir():
+        raise BadProject(f"the projects {', '.join(names)} were added from {path}; select one with --project")
+    if not names and is_python_file_name(path) and not path.is_dir():
         registered = ", ".join(f"{name} from {module}" for name, module in modules.items()) or "none"
         raise BadProject(
             f"no game was added from {path} (games: {registered}); select one with --project, "
@@ -69,8 +73,10 @@ def _is_at_module(path: Path, module: Path) -> bool:
 
 def _is_in_other_project(settings: Settings, path: Path) -> bool:
     directory = manifest.find_enclosing_project(path)
-    projects = setting_changes.read_distributed_projects(settings).values()
-    return (directory / manifest.FILE).is_file() or any(is_same_directory(p.checkout, directory) for p in projects)
+    projects = setting_changes.read_distributed_projects(settings)
+    others = projects.keys() - setting_changes.read_game_projects(settings).keys()
+    is_registered = any(is_same_directory(projects[name].checkout, directory) for name in others)
+    return is_registered or (directory / manifest.FILE).is_file()
 
 
 def update_game_project(
@@ -97,7 +103,9 @@ def update_game_project(
         }
         notes += dict.fromkeys(_compare_with_version(client, versions.selected, reports, game, Path(temp_dir)))
         game_module.upload_game_version(client, game.name, game.module, packed)
-    if game.module.is_dir() == (Path(versions.checkout).suffix == ".py"):  # A file became a directory, or the reverse.
+    if game.module.is_dir() == is_python_file_name(
+        Path(versions.checkout)
+    ):  # A file has become a directory, or the reverse.
         game_module.record_module_path(client, game.name, game.module)
     return packed.version, True, notes + describe_running_tests(client, configs)
 

@@ -153,6 +153,7 @@ def check_files(tmp_path: Path, files: dict[str, str], module: str, rules: str =
         ({"my game.v2.py": edit_example((MOVE, f"{MOVE}; print('{{')"))}, "my game.v2.py"),
         ({"g.py": "import helper\n" + edit_example(), "helper.py": "open(__file__ + '.txt')", "helper.py.txt": ""}, ""),
         ({"g.py": "from . import h\nimport mine.h\n" + edit_example(), "h.py": "", "__init__.py": ""}, ""),
+        ({"G.PY": "\ufeff" + edit_example().replace("\n", "\r\n")}, "G.PY"),
         ({"g.py": "import open_spiel.python.games\n" + edit_example()}, "g.py"),
     ],
 )
