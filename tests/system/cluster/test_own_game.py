@@ -74,6 +74,7 @@ def test_the_example_is_learned_on_nodes_that_lack_its_file(tmp_path: Path) -> N
         assert importers
         assert importers.isdisjoint(process.process.pid for process in cluster.nodes.values())
 
+        run("branch", "cancel", "copy", "narrow")
         for config in ("copy", "dom"):
             run("configs", "delete", config, "--yes", "--stop")
         wait_until(lambda: not node.get("/projects")["projects"][0]["versions"][0]["running"] or None, "no jobs")
