@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import cluster, etcd, feed, heartbeats
+from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats
+from tests.bench.gpu_feed_job import Event
+from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
 
 
@@ -25,6 +27,24 @@ def test_table_compares_results_and_lists_missing_measurements() -> None:
     assert "| in process, one client, p50 | 2.00 ms | 1.00 ms | 2.00 x | <= 1 x | no |" in table
     assert not any("cycles" in line for line in table)
     assert table[-1] == "Not measured: PostgreSQL is not installed"
+
+
+def test_the_replay_of_search_processes_is_limited_by_the_slowest_resource() -> None:
+    # Two halves of the games take turns. Each call has 320 positions and takes 32 ms of search.
+    events = [Event(0.032, 0, 320)]
+    for call in range(1, 200):
+        events += [Event(0.032, call, 320), Event(0, call - 1, 0)]
+    fast_gpu, slow_gpu = SimulatedGpu(1e6, 8192), SimulatedGpu(1e4, 8192)
+    assert replay_shared_job(fast_gpu, events, 7, 1e-6).duration_s == pytest.approx(200 * 0.032, rel=0.07)
+    assert replay_shared_job(slow_gpu, events, 7, 1e-6).duration_s == pytest.approx(7 * 200 * 0.032, rel=0.03)
+    assert replay_shared_job(fast_gpu, events, 7, 1e-4).duration_s == pytest.approx(7 * 200 * 0.032, rel=0.07)
+
+
+@pytest.mark.long("test-benchmarks")
+def test_the_gpu_feed_benchmark_compares_an_openspiel_job_with_the_release(tmp_path: Path) -> None:
+    pytest.importorskip("pyspiel")
+    gpu_feed_openspiel.record_jobs("tic_tac_toe", tmp_path, job_games=70, batch=None)
+    assert gpu_feed_openspiel.report_comparison("tic_tac_toe", tmp_path, startup_s=10) > 0
 
 
 @pytest.mark.long("test-benchmarks")

@@ -115,15 +115,17 @@ class Comparison:
         assert gpu_result["metrics"] | {"device": "cpu"} == cpu_result["metrics"]
         torch.testing.assert_close(read_weights(job_dir), read_weights(self.inputs.training_dir), rtol=0, atol=0)
 
-    def compare_selfplay(self) -> None:
+    def compare_selfplay(self, processes: int = 1) -> None:
         # With this many games, the search overlaps one half of them with the inference for the other half.
-        options = [f"--model={self.inputs.model}", f"--games={OVERLAP_FROM}", "--opening-plies=0", "--simulations=2"]
+        options = [f"--model={self.inputs.model}", "--opening-plies=0", "--simulations=2"]
+        options += [f"--games={processes * OVERLAP_FROM}", f"--processes={processes}"]
         gpu_dir, cpu_dir = self.directory / "gpu-selfplay", self.directory / "cpu-selfplay"
         gpu_result = self.run_on_gpu("selfplay", gpu_dir, options, calls.run_program_in_float32)
         cpu_result = self.inputs.run_on_cpu("selfplay", cpu_dir, options)
         assert gpu_result["counts"] == cpu_result["counts"]
-        gpu_positions = self.inputs.read_positions(gpu_dir / "out/games-00000.npz")
-        cpu_positions = self.inputs.read_positions(cpu_dir / "out/games-00000.npz")
+        last_shard = f"out/games-{processes - 1:05d}.npz"
+        gpu_positions = self.inputs.read_positions(gpu_dir / last_shard)
+        cpu_positions = self.inputs.read_positions(cpu_dir / last_shard)
         np.testing.assert_array_equal(gpu_positions.observation, cpu_positions.observation)
         # Shards store the targets in float16.
         np.testing.assert_allclose(gpu_positions.policy, cpu_positions.policy, atol=0.001)

@@ -47,6 +47,20 @@ def test_selfplay_plays_the_games_of_the_cpu(comparison: Comparison) -> None:
     comparison.compare_selfplay()
 
 
+@LONG
+def test_search_processes_share_one_cuda_context_and_play_the_games_of_the_cpu(comparison: Comparison) -> None:
+    # This card is in exclusive compute mode, so a second process could not use it.
+    replace(comparison, card=H100).compare_selfplay(processes=2)
+
+
+@LONG
+def test_a_gpu_fault_is_attributed_to_the_gpu_with_several_search_processes(runner: CudaRunner, tmp_path: Path) -> None:
+    options = ["--engine=policy-only", "--channels=4", "--processes=2"]
+    arguments = Inputs(tmp_path, "connect4_2p").build_arguments(tmp_path, options)
+    with pytest.raises(CudaCallError, match=r"WorkloadError: .*NaN"):
+        runner.call([L4], calls.run_program_with_nan_results, "selfplay", arguments, "log_softmax")
+
+
 def test_evaluation_reaches_the_score_of_the_cpu(comparison: Comparison) -> None:
     comparison.compare_evaluation()
 
