@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from statemachine.commands.growth import NetworkSize
-from statemachine.settings.game_configs import Network
+from statemachine.settings.game_configs import GameConfig, Network
 from statemachine.types import Needs
 
 GIB = 1 << 30
@@ -52,3 +55,10 @@ def choose_growth_limit(size: NetworkSize, cells: int, batch_size: int, needs: N
         if larger_size == size or estimate_training_bytes(larger_size, cells, batch_size) > available_bytes:
             return Network(max_channels=size.channels, max_blocks=size.blocks)
         size = larger_size
+
+
+def enable_growth(config: GameConfig, sizes: PipelineHyperparameters, cells: int) -> GameConfig:
+    """Return a new config of the built-in programs with the default growth settings."""
+    size = NetworkSize(sizes.channels, sizes.blocks)
+    needs = config.training.stage.needs or Needs()
+    return replace(config, network=choose_growth_limit(size, cells, sizes.batch_size, needs))

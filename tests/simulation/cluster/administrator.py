@@ -28,7 +28,7 @@ from statemachine.types import Evidence
 from statemachine.work import project_versions
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
-from tests.simulation.cluster.programs import Programs, Weights
+from tests.simulation.cluster.programs import GROWING_CONFIG, Programs, Weights
 from tests.simulation.cluster.scenario import CONFIGS, PROJECT
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import MINUTE_MS
@@ -179,7 +179,7 @@ class Administrator:
             if not champion or world.is_stored(champion):
                 continue
             former = next((model for model in formers if world.is_stored(model) and model in world.state.artifacts), "")
-            if key not in CONFIGS:
+            if key not in (*CONFIGS, GROWING_CONFIG):
                 self._send(EndBranch(key, "cancelled", REASON))
             elif former:
                 self._send(RollbackModel(key, former, champion, REASON))

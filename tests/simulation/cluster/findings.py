@@ -42,6 +42,8 @@ class Rule(StrEnum):
     DELETION = "deletion"
     #: A paused config starts no pipeline job, and a limit pauses its config exactly once.
     PAUSES = "pauses"
+    #: A network grows only after a stall and a win, and within its budget.
+    GROWTH = "growth"
     #: The state is consistent, and no transition or controller fails.
     CONSISTENCY = "consistency"
 

@@ -19,10 +19,15 @@ from tests.support.state_machine import digest_of
 
 #: The stages before and after training.
 SHUFFLE, PACK = "shuffle", "pack"
+#: A config whose network is too small, in the seeds that have it. Its training keeps no state.
+GROWING_CONFIG = "tiny_2p"
 DURATION_MINUTES = {"training": 12, "selfplay": 4, "evaluation": 2, "report": 6, "command": 6}
 #: The Elo that a training job adds. Most gains are too small for a promotion.
 ELO_GAINS = (-60, 0, 0, 150)
 BASELINE_ELO = -400
+#: The best rating of a network that can grow, and how far a training job stays below it.
+ELO_PER_CHANNEL = 20
+ELO_SHORTFALLS = (0, 0, 400)
 #: The advantage that a biased node gives the weaker player, whatever the real difference is.
 BIASED_ELO = 500
 #: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
@@ -37,6 +42,8 @@ class Weights:
     elo: int = 0
     #: The training state that belongs to these weights, or empty if there is none.
     state: str = ""
+    #: The width of a network that can grow, or 0 for any other network.
+    channels: int = 0
 
 
 class Programs:
@@ -61,7 +68,8 @@ class Programs:
             return self._train(job, work)
         if job.work_type in ("initial", PACK):
             model = _build_output(job, "model")
-            self.weights[model.digest] = self.weights.get(find_input(work, "data"), Weights())
+            untrained = Weights(channels=int(work.spec.params.get("channels", 0)))
+            self.weights[model.digest] = self.weights.get(find_input(work, "data"), untrained)
             return CompleteJob(job.job, job.fence, outputs=(model,))
         return CompleteJob(job.job, job.fence, outputs=(_build_output(job, "rows"),))
 
@@ -75,7 +83,7 @@ class Programs:
             return None
         # An agent does not store the state of a stopped program, which may be half written.
         model = _build_output(job, "model")
-        self.weights[model.digest] = Weights(self._draw_trained_elo(work), find_input(work, "state"))
+        self.weights[model.digest] = self._draw_trained_weights(work, find_input(work, "state"))
         return CompleteJob(job.job, job.fence, outputs=(model,), stopped=True)
 
     def _play_games(self, job: Job, share: float) -> CompleteJob:
@@ -85,12 +93,18 @@ class Programs:
 
     def _train(self, job: Job, work: Work) -> CompleteJob:
         model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)
-        self.weights[model.digest] = Weights(self._draw_trained_elo(work), state.digest)
+        if work.spec.config.startswith(GROWING_CONFIG):
+            self.weights[model.digest] = self._draw_trained_weights(work, state="")
+            return CompleteJob(job.job, job.fence, outputs=(model,))
+        self.weights[model.digest] = self._draw_trained_weights(work, state.digest)
         self.training_counts[state.digest] = self.training_counts[find_input(work, "state")] + 1
         return CompleteJob(job.job, job.fence, outputs=(model, state))
 
-    def _draw_trained_elo(self, work: Work) -> int:
-        return self.weights[find_input(work, "init")].elo + self._world.rng.choice(ELO_GAINS)
+    def _draw_trained_weights(self, work: Work, state: str) -> Weights:
+        initial, rng = self.weights[find_input(work, "init")], self._world.rng
+        if initial.channels:
+            return Weights(ELO_PER_CHANNEL * initial.channels - rng.choice(ELO_SHORTFALLS), state, initial.channels)
+        return Weights(initial.elo + rng.choice(ELO_GAINS), state)
 
     def _play_match(self, job: Job, work: Work) -> CompleteJob:
         params, rng = work.spec.params, self._world.rng

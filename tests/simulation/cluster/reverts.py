@@ -210,6 +210,18 @@ REVERTS = {
         Rule.PAUSES,
         {"statemachine.work.config_controls._list_unreached_limits": lambda txn, control: control.limits},
     ),
+    "growth-without-stall": Revert(
+        Rule.GROWTH, {f"{_CONTROLLERS}.experiments.growth_rules._explain_missing_stall": lambda *_: ""}
+    ),
+    "growth-without-backoff": Revert(
+        Rule.GROWTH, {f"{_CONTROLLERS}.experiments.growth_rules._explain_backoff": lambda *_: ""}
+    ),
+    "rollback-keeps-larger-network": Revert(
+        Rule.GROWTH, {f"{_CONTROLLERS}.training.validation._has_replaced_network": lambda *_: False}
+    ),
+    "equal-time-games-are-rated": Revert(
+        Rule.GROWTH, {"statemachine.evaluation.elo.is_equal_time_pairing": lambda *_: False}
+    ),
     "promotion-deletes-games": Revert(
         Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()}
     ),

@@ -19,6 +19,7 @@ from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import OFFERED_GIB, Provider, Scaling
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.findings import Finding, Rule
+from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.oracle.alerts import AlertsOracle
 from tests.simulation.cluster.oracle.champions import ChampionOracle
@@ -27,6 +28,7 @@ from tests.simulation.cluster.oracle.command_runs import CommandOracle
 from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
 from tests.simulation.cluster.oracle.files import FileOracle
+from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
@@ -99,6 +101,8 @@ class Run:
         self._trial_user = TrialUser(world)
         self._pauses = PauseOracle(world, CONFIGS)
         self._pausing_user = PausingUser(world)
+        self._growth = GrowthOracle(world, programs)
+        self._growth_user = GrowthUser(world, is_active=has_growing_config(seed))
         self._alerts = AlertsOracle(world)
         self._faults = Faults(world, self._agents)
         self._users = Users(world, storage)
@@ -145,6 +149,7 @@ class Run:
             self._users.act_at_random()
             self._pausing_user.act_at_random()
             self._trial_user.act_at_random()
+            self._growth_user.act_at_random()
             # Tests are short, so a code update would otherwise rarely fall within one.
             is_testing = any(plan.status == "running" for plan in world.state.plans.values())
             if world.is_due_at_random(mean_minutes=30 if is_testing else 240):
@@ -162,6 +167,7 @@ class Run:
         self._agents.failure_chance = self._provider.failure_chance = 0
         self._users.is_active = False
         self._pausing_user.remove_pauses_and_limits()
+        self._growth_user.stop()
         self._faults.heal()
         self._administrator.undrain_nodes()
         healed_at_ms = self.world.now_ms
@@ -196,6 +202,7 @@ class Run:
         self._verdicts.check_step()
         self._pauses.check_step()
         self._deletions.check_step()
+        self._growth.check_step()
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._requirements.check_pending_items()

@@ -10,6 +10,7 @@ from statemachine.champions.periods import list_champion_periods
 from statemachine.commands import Command
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
+from statemachine.commands.growth import SwitchNetwork
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
@@ -24,6 +25,7 @@ INDIRECT_COMMANDS = (
     StartPopulation,
     TakeOverBranch,
     TakeBackBranch,
+    SwitchNetwork,
     EndRound,
     RegisterOrphan,
     CompleteJob,

@@ -8,6 +8,7 @@ from itertools import takewhile
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.growth import StartGrowth
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.populations import EndRound
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -89,6 +90,8 @@ class TrainingOracle:
             case StartBranches(branches=specs):
                 for spec in specs:
                     self.start_new_line(spec.branch, state.branches[spec.branch].model)
+            case StartGrowth(branch=key):
+                self.start_new_line(key, "")
             case EndRound(round=finished) if finished.weakest:
                 self.start_new_line(finished.weakest, state.branches[finished.weakest].model)
                 self._restart_seqs[finished.weakest] = state.branches[finished.weakest].since
