@@ -47,6 +47,8 @@ class OpenSpielGameProperties:
     warnings: tuple[str, ...] = ()
     #: Whether the declared board or length is wrong. The programs of release 0.4.0 rely on both.
     needs_corrections: bool = False
+    #: Number of cells in a plane of the observation, or 1 if the observation is no board.
+    cells: int = 1
 
 
 def load(rules: str) -> Any:
@@ -112,6 +114,7 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
         round(sum(samples.lengths) / len(samples.lengths)),
         (*_collect_library_warnings(str(game)), *openspiel_samples.list_sample_warnings(game, samples, MAX_PLIES)),
         board != (height, width, 1) or openspiel_defects.can_exceed_declared_length(game_string),
+        height * width,
     )
 
 
