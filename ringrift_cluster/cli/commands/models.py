@@ -13,6 +13,7 @@ from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
+from ringrift_cluster.cli.commands.export_model import export_model
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -258,6 +259,9 @@ def download_model(
         call.emit(
             DownloadedModel(str(file), row.digest, row.generation, size), lambda _: [f"{file}: g{row.generation}"]
         )
+
+
+app.command("export")(export_model)
 
 
 @app.command("add")

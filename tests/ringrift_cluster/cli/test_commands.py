@@ -236,7 +236,7 @@ MAKERS = {("work", "add"), ("search", "start"), ("projects", "try"), ("projects"
 #: These commands accept configs of other clusters.
 MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
 #: These commands need games or models, and are tested in test_resources.py.
-MAKERS |= {("losses",), ("games", "show"), ("games", "play"), ("models", "get")}
+MAKERS |= {("losses",), ("games", "show"), ("games", "play"), ("models", "get"), ("models", "export")}
 #: This command needs players, and is tested in test_player_tests.py.
 MAKERS |= {("tests", "start")}
 
@@ -291,6 +291,7 @@ def test_all_commands_are_called_by_some_test() -> None:
     others = {
         ("serve",), ("demo",), ("dev",), ("logs",), ("gauntlet", "run"), ("raft", "verify"),
         ("models", "promote"), ("models", "rollback"), ("models", "undo"), ("models", "add"), ("models", "get"),
+        ("models", "export"),
         ("models", "show"), ("models", "keep"), ("models", "release"), ("models", "reproduce"),
         ("token", "create"), ("backup",), ("restore",), ("raft", "recover"), ("voters", "add"), ("voters", "remove"),
         ("certs", "init"), ("certs", "issue"), ("certs", "renew"), ("certs", "revoke"), ("certs", "show"),

@@ -129,7 +129,7 @@ def test_the_only_config_can_be_omitted(cli: Any, voter: FakeVoter, url: str) ->
         with pytest.raises(Exit):
             choose_config_and_model(client, "", "")
     assert json.loads(cli("games", "--json"))["files"] == []
-    for command in ("losses", "games show", "games play", "models get"):
+    for command in ("losses", "games show", "games play", "models get", "models export"):
         assert mentions(cli(*command.split(), code=2), "othello g3")
         assert "otello" in cli(*command.split(), "otello", code=5)
 

@@ -1,0 +1,108 @@
+"""The command `models export`. The conversion runs in a child process, because it needs the workloads' libraries."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Annotated
+
+import msgspec
+
+from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.default_config import choose_config_and_model
+from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.protocol.models import ModelQuery
+
+_EXPORT_PROGRAM = "executors.workloads.export"
+#: An argument of this form is a path, whether or not the file exists.
+_PATH = re.compile(r"[./~].*|.*\.(pt|onnx)")
+_MISSING_MODULE = re.compile(r"ModuleNotFoundError: No module named '(\w+)")
+
+
+class ExportedModel(msgspec.Struct, frozen=True):
+    """An ONNX file that was written, and the description of its inputs and outputs."""
+
+    file: str
+    model: str
+    size_bytes: int
+    description: str
+
+
+def export_model(
+    call: CliContext,
+    config: Annotated[
+        str,
+        Argument(help="The config, if the cluster has several, or a downloaded file such as best.pt.", names="config"),
+    ] = "",
+    model: Annotated[
+        str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")
+    ] = "",
+    out: Annotated[
+        str,
+        Option(help="A file, a directory, or - for stdout. Default: CONFIG-GENERATION.onnx in the current directory."),
+    ] = "",
+) -> None:
+    """Write a model as a standard ONNX file, and describe its inputs and outputs.
+
+    This works for OpenSpiel games and the built-in games, but not for the models of your own project. Exporting a
+    downloaded file needs no cluster.
+    """
+    with TemporaryDirectory(prefix="ringrift-export-") as folder:
+        if not model and _is_path(config):
+            source = Path(config).expanduser()
+            name, stem = config, source.stem
+        else:
+            config, model = choose_config_and_model(call.client, config, model)
+            row = call.client.model(model, ModelQuery(config=config)).model
+            source = Path(folder, "model")
+            name, stem = f"{config} g{row.generation}", f"{config}-g{row.generation}"
+            call.client.download_output(row.digest, source)
+        converted = Path(folder, "converted.onnx")
+        description = _convert_model(source, name, converted)
+        with open_download_destination(call, out, f"{stem}.onnx") as file:
+            if file.exists() and file.samefile(source):
+                raise fail(f"{file} is the model itself; choose another --out.", EXIT_USAGE)
+            with write_via_draft_file(file) as draft:
+                size = draft.write_bytes(converted.read_bytes())
+    if not is_stream(out):
+        call.emit(ExportedModel(str(file), name, size, description), _format_exported_model)
+
+
+def _is_path(word: str) -> bool:
+    # A config can have the name of a file in the current directory, so a file needs an extension or a directory.
+    return bool(_PATH.fullmatch(word)) or (("." in word or "/" in word) and Path(word).is_file())
+
+
+def _convert_model(source: Path, name: str, target: Path) -> str:
+    """Write the ONNX file and return its description. Exit if the model cannot be exported."""
+    if source.is_dir():
+        raise fail(_explain_failure(name, "A directory is not a model in the built-in format."), EXIT_USAGE)
+    command = [sys.executable, "-P", "-m", _EXPORT_PROGRAM, "--", str(source), str(target)]
+    process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if process.returncode:
+        last_line = process.stderr.strip().rpartition("\n")[2] or f"The program ended with code {process.returncode}."
+        raise fail(_explain_failure(name, last_line.replace(f" {source} ", " ")), EXIT_USAGE)
+    return process.stdout.rstrip()
+
+
+def _explain_failure(name: str, reason: str) -> str:
+    if missing_module := _MISSING_MODULE.match(reason):
+        reason = f"This machine lacks {missing_module[1]}; run pip install '.[openspiel]' in a checkout."
+    elif "built-in format" in reason:
+        reason += (
+            " Only the models of OpenSpiel games and of the built-in games can be exported. A project's own model "
+            "needs its own converter; download the file with `ringrift-node models get`."
+        )
+    return f"cannot export {name}. {reason}"
+
+
+def _format_exported_model(value: ExportedModel) -> Iterable[str]:
+    yield f"{value.file}: {value.model}"
+    yield ""
+    yield from value.description.splitlines()
