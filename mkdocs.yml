@@ -65,6 +65,7 @@ nav:
       - training/failed-jobs.md
       - training/import.md
       - training/download.md
+      - training/use-model.md
       - training/delete.md
       - training/replay-buffer.md
       - training/distributed.md

@@ -48,7 +48,7 @@ def export_model(
         Option(help="A file, a directory, or - for stdout. Default: CONFIG-GENERATION.onnx in the current directory."),
     ] = "",
 ) -> None:
-    """Write a model as a standard ONNX file, and describe its inputs and outputs.
+    """Write a model as an ONNX file, with a description of its use.
 
     This works for OpenSpiel games and the built-in games, but not for the models of your own project. Exporting a
     downloaded file needs no cluster.
