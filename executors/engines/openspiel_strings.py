@@ -52,8 +52,10 @@ def parse_game_string(text: str) -> GameString:
         raise InvalidGameStringError(
             f"{name!r} is not the name of a game; put parameters in parentheses after the name"
         )
+    if not opening:
+        return GameString(name, {})
     parameters: dict[str, str | GameString] = {}
-    for assignment in _split_assignments(name, rest) if opening else ():
+    for assignment in _split_assignments(name, rest):
         parameter, value = _parse_assignment(name, assignment)
         if parameter in parameters:
             raise InvalidGameStringError(f"the parameter {parameter} is given twice; specify it once")

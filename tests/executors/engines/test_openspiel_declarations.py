@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from typing import Any
 
 import numpy as np
 import pytest
@@ -113,7 +114,7 @@ def test_a_game_without_winners_gets_a_warning(rules: str, monkeypatch: pytest.M
 class PlanesLastState:
     """A state of an OpenSpiel game with three planes, which come last in its tensor."""
 
-    def __init__(self, state: object) -> None:
+    def __init__(self, state: Any) -> None:
         self._state = state
 
     def __getattr__(self, name: str) -> object:
