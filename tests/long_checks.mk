@@ -115,6 +115,7 @@ test-katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs
 test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; needs Debian's gnugo and grhino, and takes up to an hour (ARGS="othello --minutes 5" learns one)
 	$(LONG_TESTS)
 	$(BIN)/python -m tests.bench.openspiel $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.bench.network_growth)
 
 test-gtp: $(STAMP) ## play Go and Othello over GTP; needs Debian's gnugo and grhino
 	$(LONG_TESTS)

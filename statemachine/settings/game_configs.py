@@ -185,7 +185,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     #: If true, the config only plays tests and tournaments. `initial`, `selfplay` and `training` are unused, and
     #: `enabled` must be false.
     evaluation_only: Annotated[bool, SinceLevel(EVALUATION_ONLY_CONFIGS)] = False
-    #: How the network grows. Only `configs create --openspiel` sets this field. Default: the network keeps its size.
+    #: How the network grows. New OpenSpiel configs have this field. Default: the network keeps its size.
     network: Annotated[Network | None, SinceLevel(NETWORK_GROWTH)] = None
 
     @property

@@ -17,6 +17,7 @@ from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     ConfigWithBranches,
+    ExperimentComparison,
     ExperimentRuns,
     JointEloRatings,
     compare_experiment,
@@ -106,14 +107,13 @@ def _build_branch_view(
 ) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
+    comparisons: list[ExperimentComparison] = []
     if population is not None:
         # Population members learn from each other, so they cannot be compared as independent runs.
-        comparisons = []
         taken_over = any(run.taken_over is not None for run in group.runs)
         next_step = population_history.describe_next_step(population, running=running, taken_over=taken_over)
     elif group.runs[0].growth:
         # A growth attempt is judged at equal thinking time, not at equal machine time.
-        comparisons = []
         next_step = growth_outlooks.get(group.runs[0].branch, "")
     else:
         comparisons = compare_experiment(family, group, pool)

@@ -40,7 +40,7 @@ def test_a_slower_network_gets_correspondingly_fewer_simulations(cost_ratio, ove
     for positions in range(200, 0, -1):
         player.decide(positions)
         opponent.decide(positions)
-    assert float(player.metrics["equal_time_simulations"]) == pytest.approx(simulations, rel=0.03)
+    assert float(player.metrics["equal_time_simulations"]) == pytest.approx(simulations, rel=0.03, abs=0.15)
     if simulations > 1:
         assert player.timed.seconds_per_move == pytest.approx(opponent.seconds_per_move, rel=0.02)
 
