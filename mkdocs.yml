@@ -56,6 +56,7 @@ nav:
       - training/integrate-engine.md
       - training/use-gpus.md
       - training/openspiel.md
+      - training/network-growth.md
       - training/own-game.md
       - training/openspiel-checks.md
       - training/stage-commands.md

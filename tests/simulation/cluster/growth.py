@@ -70,6 +70,8 @@ class GrowthUser:
     def _set_growth(self, value: str) -> None:
         if setting := self._world.state.settings.get(SETTING):
             config = decode_setting_json(SETTING, setting.value)
+            assert isinstance(config, GameConfig)
+            assert config.network is not None
             self._send(change_setting(SETTING, replace(config, network=replace(config.network, growth=value))))
 
     def _send(self, command: Command) -> None:
