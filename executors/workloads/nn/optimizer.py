@@ -4,6 +4,9 @@ torch.optim is not used because its optimizers import torch's compiler, which ad
 job. A fresh process that trains one step takes 7.5 CPU seconds with torch.optim.Muon and AdamW, and 4.4 with this
 module (medians of three alternating runs with compiled bytecode; torch 2.13 on a busy 2-core AMD EPYC). torch's Muon
 also computes different updates: it orthogonalizes in bfloat16 and does not preserve the norm of a kernel.
+
+A GPU takes longer to launch a small operator than to run it. Each operator here therefore updates all parameters at
+once, and no step waits for a result from the device.
 """
 
 from __future__ import annotations
@@ -38,10 +41,11 @@ class Optimizer:
         for parameter in parameters:
             if parameter.grad is None:
                 parameter.grad = torch.zeros_like(parameter)
-        norms = [torch.linalg.vector_norm(parameter.grad) for parameter in parameters if parameter.grad is not None]
-        scale = float(torch.clamp(clip / (torch.linalg.vector_norm(torch.stack(norms)) + 1e-6), max=1.0))
+        gradients = _list_gradients(parameters)
+        total_norm = torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients)))
+        torch._foreach_mul_(gradients, torch.clamp(clip / (total_norm + 1e-6), max=1.0))
         for part in self.parts:
-            part.step(learning_rate, scale)
+            part.step(learning_rate)
         for parameter in parameters:
             parameter.grad = None
 
@@ -64,19 +68,23 @@ class AdamW:
         self.means = [torch.zeros_like(parameter) for parameter in self.parameters]
         self.squares = [torch.zeros_like(parameter) for parameter in self.parameters]
 
-    def step(self, learning_rate: float, scale: float) -> None:
+    def step(self, learning_rate: float, scale: float = 1.0) -> None:
         """Update the parameters, using their gradients multiplied by ``scale``."""
         beta1, beta2 = DECAYS
         self.steps += 1
-        rate = learning_rate / (1 - beta1**self.steps)
+        if not self.parameters:
+            return
+        gradients = _list_gradients(self.parameters, scale)
+        torch._foreach_lerp_(self.means, gradients, 1 - beta1)
+        torch._foreach_mul_(self.squares, beta2)
+        torch._foreach_addcmul_(self.squares, gradients, gradients, 1 - beta2)
+        # Both averages start at zero. Their corrections for this bias are folded into the rate and into EPSILON.
         correction = (1 - beta2**self.steps) ** 0.5
-        for parameter, mean, square in zip(self.parameters, self.means, self.squares, strict=True):
-            assert parameter.grad is not None
-            gradient = parameter.grad * scale
-            mean.mul_(beta1).add_(gradient, alpha=1 - beta1)
-            square.mul_(beta2).addcmul_(gradient, gradient, value=1 - beta2)
-            parameter.mul_(1 - learning_rate * self.weight_decay)
-            parameter.addcdiv_(mean, (square.sqrt() / correction).add_(EPSILON), value=-rate)
+        rate = learning_rate * correction / (1 - beta1**self.steps)
+        deviations = torch._foreach_sqrt(self.squares)
+        torch._foreach_add_(deviations, EPSILON * correction)
+        torch._foreach_mul_(self.parameters, 1 - learning_rate * self.weight_decay)
+        torch._foreach_addcdiv_(self.parameters, self.means, deviations, -rate)
 
     def state(self) -> dict[str, Any]:
         return {"steps": self.steps, "means": self.means, "squares": self.squares}
@@ -99,16 +107,18 @@ class Muon:
         self.parameters = list(parameters)
         self.means = [torch.zeros_like(parameter) for parameter in self.parameters]
 
-    def step(self, learning_rate: float, scale: float) -> None:
+    def step(self, learning_rate: float, scale: float = 1.0) -> None:
         """Update the parameters, using their gradients multiplied by ``scale``."""
+        if not self.parameters:
+            return
         momentum = DECAYS[0]
-        for parameter, mean in zip(self.parameters, self.means, strict=True):
-            assert parameter.grad is not None
-            gradient = parameter.grad * scale
-            mean.mul_(momentum).add_(gradient, alpha=1 - momentum)
-            kernel_norm = torch.linalg.vector_norm(parameter)
-            parameter.add_(levelled(gradient.lerp(mean, momentum)) * kernel_norm, alpha=-TURN * learning_rate)
-            parameter.mul_(kernel_norm / torch.linalg.vector_norm(parameter))
+        gradients = _list_gradients(self.parameters, scale)
+        torch._foreach_lerp_(self.means, gradients, 1 - momentum)
+        directions = torch._foreach_lerp(gradients, self.means, momentum)
+        for shape in dict.fromkeys(parameter.shape for parameter in self.parameters):
+            indexes = [index for index, parameter in enumerate(self.parameters) if parameter.shape == shape]
+            kernels = [self.parameters[index] for index in indexes]
+            _rotate_kernels(kernels, [directions[index] for index in indexes], TURN * learning_rate)
 
     def state(self) -> dict[str, Any]:
         return {"means": self.means}
@@ -119,18 +129,43 @@ class Muon:
 
 def levelled(gradient: Tensor) -> Tensor:
     """Approximately orthogonalize a gradient, viewed as an [outputs, inputs] matrix, and scale it to unit norm."""
-    matrix = _normalize_matrix(gradient.flatten(1))
+    matrix = _orthogonalize_matrices(gradient.flatten(1)[None])
+    return (matrix / _compute_matrix_norms(matrix)).view_as(gradient)
+
+
+def _rotate_kernels(kernels: list[Tensor], directions: list[Tensor], angle: float) -> None:
+    """Move kernels of one shape against their orthogonalized directions, and restore their norms."""
+    # The kernels are stored with their input channels last. Tensors in that order are stacked and copied by a single
+    # GPU kernel, and the order of a matrix's columns does not affect its orthogonalization.
+    kernel_views = [kernel.movedim(1, -1) for kernel in kernels]
+    weights = torch.stack(kernel_views).flatten(2)
+    updates = _orthogonalize_matrices(torch.stack([direction.movedim(1, -1) for direction in directions]).flatten(2))
+    norms = _compute_matrix_norms(weights)
+    weights.addcmul_(updates, norms / _compute_matrix_norms(updates), value=-angle)
+    weights.mul_(norms / _compute_matrix_norms(weights))
+    torch._foreach_copy_(kernel_views, weights.view(-1, *kernel_views[0].shape).unbind())
+
+
+def _orthogonalize_matrices(matrices: Tensor) -> Tensor:
+    """Move the singular values of each matrix in a batch toward 1."""
+    matrices = matrices / _compute_matrix_norms(matrices)
     linear, cubic, quintic = TO_ONE
     for _ in range(TIMES):
-        square = matrix @ matrix.T
-        matrix = linear * matrix + (cubic * square + quintic * square @ square) @ matrix
-    return _normalize_matrix(matrix).view_as(gradient)
+        squares = torch.bmm(matrices, matrices.mT)
+        polynomial = torch.baddbmm(squares, squares, squares, beta=cubic, alpha=quintic)
+        matrices = torch.baddbmm(matrices, polynomial, matrices, beta=linear)
+    return matrices
 
 
-def _normalize_matrix(matrix: Tensor) -> Tensor:
+def _compute_matrix_norms(matrices: Tensor) -> Tensor:
     # EPSILON prevents division by zero, since an untrained network initially has zero gradients.
-    normalized: Tensor = matrix / (torch.linalg.vector_norm(matrix) + EPSILON)
-    return normalized
+    norms: Tensor = torch.linalg.vector_norm(matrices, dim=(1, 2), keepdim=True) + EPSILON
+    return norms
+
+
+def _list_gradients(parameters: Sequence[Tensor], scale: float = 1.0) -> list[Tensor]:
+    gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
+    return gradients if scale == 1 else list(torch._foreach_mul(gradients, scale))
 
 
 def _copy_state_tensors(state: Sequence[Tensor], destinations: Sequence[Tensor]) -> None:
