@@ -154,7 +154,7 @@ def read_for(path: Path, game: AnyGame) -> Positions:
     shapes |= dict.fromkeys(("score", "target"), (game.players,))
     _validate_shard_arrays(path, arrays, _OPENSPIEL_DTYPES, shapes)
     for name in ("choices", "moves"):
-        if ((arrays[name] < NO_ACTION) | (arrays[name] >= game.actions)).any():
+        if arrays[name].min(initial=0) < NO_ACTION or arrays[name].max(initial=0) >= game.actions:
             raise WorkloadError(f"The {name} array in the data file {path} contains actions that do not exist.")
     return OpenSpielPositions(**arrays)
 
@@ -215,5 +215,11 @@ def _validate_shard_arrays(
     for name, array in arrays.items():
         if array.shape != (*rows, *row_shapes.get(name, ())) or array.dtype != dtypes[name]:
             raise WorkloadError(f"The {name} array in the data file {path} has the wrong shape or type.")
-        if array.dtype == np.float16 and not bool(np.isfinite(array).all()):
+        if array.dtype == np.float16 and not _is_finite_float16(array):
             raise WorkloadError(f"The {name} array in the data file {path} contains NaN or infinite values.")
+
+
+def _is_finite_float16(array: Array) -> bool:
+    """Compare the bits with those of infinity, because `np.isfinite` takes longer than decompressing the array."""
+    largest_positive, largest_negative = array.view(np.int16).max(initial=0), array.view(np.uint16).max(initial=0)
+    return bool(largest_positive < 0x7C00 and largest_negative < 0xFC00)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -11,18 +12,18 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
-from torch.nn import functional
 
 from executors.workloads import shards
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.nn.packed_observations import UnpackablePlaneError, count_packed_bytes
+from executors.workloads.nn.window_builder import WindowBuilder, WindowTensors
 from executors.workloads.nn.window_memory import Omission, PartSize, find_omission
-from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
+from executors.workloads.shards import NO_ACTION, Positions
 
 #: Maximum number of validation positions, sampled across all validation games. Evaluating more would take longer than a
 #: short training job.
 JUDGED = 4096
-_CHANGED_FILES = "The data files changed while they were being loaded; train again when nothing writes to them."
 
 
 def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
@@ -54,6 +55,8 @@ class _Parts:
     positions: Iterable[Positions]
     size: PartSize
     omission: Omission | None = None
+    #: Whether the training observations are stored as `PackedObservations`.
+    is_packed: bool = False
 
 
 class Window:
@@ -75,11 +78,18 @@ class Window:
         self.symmetries = [
             (torch.from_numpy(symmetry.cells), torch.from_numpy(symmetry.actions)) for symmetry in game.symmetries
         ]
+        identity = torch.arange(game.height * game.width), torch.arange(game.actions)
+        self._cell_sources, self._action_sources = map(torch.stack, zip(identity, *self.symmetries, strict=True))
+        self._action_images = self._action_sources.argsort(1).int()
         if isinstance(positions, Positions):
             positions = _Parts([positions], _measure_part(validates(positions, share), positions.policy))
         if positions.size.training_rows == 0:
             raise WorkloadError("The data files contain no training positions; provide shards with more games.")
-        self.training, self.validation = _split_into_tensors(positions, share, temperature)
+        training, validation = _split_into_builders(positions, share)
+        self.training: WindowTensors = training.finish(temperature)
+        self.validation: WindowTensors = validation.finish(temperature)
+        #: For each training position of an OpenSpiel game, the number of rows until its player's last turn.
+        self.rows_to_last_turn = training.rows_to_last_turn
         #: The files that `load` omitted, if any.
         self.omission = positions.omission
 
@@ -98,19 +108,29 @@ class Window:
         Raises WorkloadError if a shard is missing or invalid, or if there are no positions.
         """
         sizes = [_measure_shard(path, game, share) for path in paths]
-        omission = None if most_bytes is None else find_omission(game, sizes, most_bytes)
-        first = omission.files if omission else 0
-        positions = (shards.read_for(path, game) for path in paths[first:])
-        return cls(game, _Parts(positions, sum(sizes[first:], PartSize()), omission), share, device, temperature)
+        example = game.observe(game.start(1))[0]
+
+        def load_shards(observation_bytes: int, *, is_packed: bool) -> Window:
+            omission = None if most_bytes is None else find_omission(game, sizes, observation_bytes, most_bytes)
+            first = omission.files if omission else 0
+            positions = (shards.read_for(path, game) for path in paths[first:])
+            parts = _Parts(positions, sum(sizes[first:], PartSize()), omission, is_packed)
+            return cls(game, parts, share, device, temperature)
+
+        if game.openspiel and (packed_bytes := count_packed_bytes(example.shape)) < example.nbytes:
+            # A game with other planes almost always shows them in its first file, so little time is lost.
+            with suppress(UnpackablePlaneError):
+                return load_shards(packed_bytes, is_packed=True)
+        return load_shards(example.nbytes, is_packed=False)
 
     def __len__(self) -> int:
         return len(self.training[0])
 
-    def batch(self, seed: int, step: int, size: int) -> tuple[Tensor, ...]:
+    def batch(self, seed: int, step: int, size: int, *, with_last_turn: bool = False) -> tuple[Tensor, ...]:
         """Return the batch for one step. Each position is used once per epoch, with a random symmetry applied.
 
         A batch holds observations, policy targets and score targets. For an OpenSpiel game it also holds the actions to
-        which the policy targets refer.
+        which the policy targets refer and, if ``with_last_turn`` is set, the observations at the players' last turns.
 
         The batch depends only on (seed, step, size), so a resumed job continues exactly as if it had not stopped.
         """
@@ -120,17 +140,25 @@ class Window:
         epoch, batch_index = divmod(step, batches)
         index = _shuffle_rows_for_epoch(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
         observation, policy, score, *sparse = (tensor[index] for tensor in self.training)
-        symmetry_count = len(self.symmetries) + 1
-        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_create_seeded_generator(seed, 2 * step + 1))
-        for symmetry_id, (cells, actions) in enumerate(self.symmetries, start=1):
-            selected = symmetry_ids == symmetry_id
-            observation[selected] = observation[selected].flatten(-2)[..., cells].view_as(observation[selected])
-            if sparse:
-                choices = sparse[0][selected]
-                sparse[0][selected] = torch.where(choices == NO_ACTION, choices, actions.argsort().int()[choices])
-            else:
-                policy[selected] = policy[selected][:, actions]
-        return tuple(tensor.to(self.device) for tensor in (observation, policy, score, *sparse))
+        generator = _create_seeded_generator(seed, 2 * step + 1)
+        symmetry_ids = torch.randint(len(self._cell_sources), (size,), generator=generator)
+        observation = self._transform_boards(observation, symmetry_ids)
+        if sparse:
+            images = self._action_images[symmetry_ids[:, None], sparse[0]]
+            tensors = [observation, policy, score, torch.where(sparse[0] == NO_ACTION, sparse[0], images)]
+        else:
+            tensors = [observation, policy.gather(1, self._action_sources[symmetry_ids]), score]
+        if with_last_turn:
+            last_turn = self.training[0][index + self.rows_to_last_turn[index]]
+            tensors.append(self._transform_boards(last_turn, symmetry_ids))
+        if self.device.type == "cuda":
+            # Only a copy from pinned memory lets this process prepare the next batch while the GPU is still working.
+            tensors = [tensor.pin_memory() for tensor in tensors]
+        return tuple(tensor.to(self.device, non_blocking=True) for tensor in tensors)
+
+    def _transform_boards(self, observation: Tensor, symmetry_ids: Tensor) -> Tensor:
+        planes = observation.reshape(len(observation), -1, self._cell_sources.shape[1])
+        return planes.gather(2, self._cell_sources[symmetry_ids, None].expand_as(planes)).view_as(observation)
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
@@ -164,14 +192,12 @@ def _measure_part(is_validation: NDArray[np.bool_], policy: Array) -> PartSize:
     return PartSize(len(is_validation) - validation_rows, validation_rows, policy.shape[1])
 
 
-def _split_into_tensors(
-    parts: _Parts, share: float, temperature: float
-) -> tuple[tuple[Tensor, ...], tuple[Tensor, ...]]:
-    """Return the training and the validation tensors. Only they and one part are in memory at a time."""
+def _split_into_builders(parts: _Parts, share: float) -> tuple[WindowBuilder, WindowBuilder]:
+    """Return the training and the validation positions. Only they and one part are in memory at a time."""
     size = parts.size
     stride = max(1, -(-size.validation_rows // JUDGED))
-    training = _TensorBuilder(size.training_rows, size.policy_width)
-    validation = _TensorBuilder(-(-size.validation_rows // stride), size.policy_width)
+    training = WindowBuilder(size.training_rows, size.policy_width, is_packed=parts.is_packed)
+    validation = WindowBuilder(-(-size.validation_rows // stride), size.policy_width, is_packed=False)
     earlier_validation_rows = 0
     for part in parts.positions:
         is_validation = validates(part, share)
@@ -179,47 +205,4 @@ def _split_into_tensors(
         training.append(part, part.target, np.flatnonzero(~is_validation))
         validation.append(part, part.score, validation_rows[-earlier_validation_rows % stride :: stride])
         earlier_validation_rows += len(validation_rows)
-    return training.finish(temperature), validation.finish(temperature)
-
-
-class _TensorBuilder:
-    """Copies positions into arrays that are allocated once, at their final size."""
-
-    def __init__(self, rows: int, policy_width: int) -> None:
-        self._rows = rows
-        self._policy_width = policy_width
-        self._filled_rows = 0
-        self._arrays: list[Array] = []
-
-    def append(self, part: Positions, score: Array, rows: Array) -> None:
-        columns = [part.observation, part.policy, score]
-        if isinstance(part, OpenSpielPositions):
-            columns.append(part.choices)
-        if not self._arrays:
-            self._arrays = self._allocate_arrays(part)
-        end = self._filled_rows + len(rows)
-        if end > self._rows or part.policy.shape[1] > self._policy_width:
-            raise WorkloadError(_CHANGED_FILES)
-        for array, column in zip(self._arrays, columns, strict=True):
-            array[self._filled_rows : end, : column.shape[1]] = column[rows]
-        self._filled_rows = end
-
-    def _allocate_arrays(self, example: Positions) -> list[Array]:
-        arrays: list[Array] = [
-            np.empty((self._rows, *example.observation.shape[1:]), example.observation.dtype),
-            np.zeros((self._rows, self._policy_width), np.float32),
-            np.empty((self._rows, example.score.shape[1]), np.float32),
-        ]
-        if isinstance(example, OpenSpielPositions):
-            arrays.append(np.full((self._rows, self._policy_width), NO_ACTION, example.choices.dtype))
-        return arrays
-
-    def finish(self, temperature: float) -> tuple[Tensor, ...]:
-        """Return the observations, policy targets and score targets, and the legal actions if the policy is sparse."""
-        if self._filled_rows != self._rows:
-            raise WorkloadError(_CHANGED_FILES)
-        tensors = tuple(torch.from_numpy(array) for array in self._arrays)
-        # Softening each part separately would make the rounding depend on how the positions are divided into files.
-        policy = tensors[1].pow_(1 / temperature)
-        functional.normalize(policy, p=1, out=policy)
-        return tensors
+    return training, validation

@@ -18,6 +18,8 @@ PROCESS_BYTES = 3 * GIB
 MIN_WINDOW_FRACTION = 0.25
 #: The shuffled row orders of two epochs exist for a moment at the same time.
 SHUFFLE_BYTES_PER_POSITION = 16
+#: Each position of an OpenSpiel game refers to a position at the end of its game.
+FINAL_ROW_BYTES = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +42,8 @@ class PartSize:
         """Return the memory that these training positions take in a window."""
         policy_bytes = self.policy_width * (8 if game.openspiel else 4)  # A sparse policy also lists its actions.
         score_bytes = 4 * game.players
-        return self.training_rows * (observation_bytes + policy_bytes + score_bytes + SHUFFLE_BYTES_PER_POSITION)
+        index_bytes = SHUFFLE_BYTES_PER_POSITION + (FINAL_ROW_BYTES if game.openspiel else 0)
+        return self.training_rows * (observation_bytes + policy_bytes + score_bytes + index_bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,12 +106,11 @@ class Reservation:
         )
 
 
-def find_omission(game: AnyGame, sizes: Sequence[PartSize], most_bytes: int) -> Omission | None:
+def find_omission(game: AnyGame, sizes: Sequence[PartSize], observation_bytes: int, most_bytes: int) -> Omission | None:
     """Return the first files to omit so that the others fit into `most_bytes`, or None if all fit.
 
     The last file with training positions is kept even if it does not fit.
     """
-    observation_bytes = game.observe(game.start(1)).nbytes
     kept = PartSize()
     for index in reversed(range(len(sizes))):
         larger = kept + sizes[index]

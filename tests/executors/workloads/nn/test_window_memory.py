@@ -57,7 +57,10 @@ def game(request: pytest.FixtureRequest) -> AnyGame:
 
 
 def count_window_bytes(window: Window) -> int:
-    return sum(tensor.nbytes for tensor in window.training) + len(window) * SHUFFLE_BYTES_PER_POSITION
+    return (
+        sum(tensor.nbytes for tensor in (*window.training, window.rows_to_last_turn))
+        + len(window) * SHUFFLE_BYTES_PER_POSITION
+    )
 
 
 @pytest.mark.parametrize("temperature", [1, 2, 3])
@@ -77,7 +80,25 @@ def test_a_window_equals_the_joined_files_bit_for_bit(
         policy = functional.normalize(torch.from_numpy(rows.policy).float() ** (1 / temperature), p=1)
         expected = [rows.observation, policy.numpy(), score.astype(np.float32)]
         expected += [rows.choices] if isinstance(rows, OpenSpielPositions) else []
-        assert [tensor.numpy().tobytes() for tensor in tensors] == [array.tobytes() for array in expected]
+        assert [tensor[:].numpy().tobytes() for tensor in tensors] == [array.tobytes() for array in expected]
+
+
+@pytest.mark.parametrize(
+    ("plane", "is_packed"),
+    [([0, 0.25, 0.25], True), ([-2, -2, -2], True), ([0, 1, 2], False), ([0, -1, -1], False), ([1, -0.0, 1], False)],
+)
+def test_observations_are_packed_only_if_no_value_changes(tmp_path: Path, plane: list[float], is_packed: bool) -> None:
+    game = games.load("noughts", "tic_tac_toe")
+    paths = write_shards(tmp_path, game, [30, 30])
+    last_part = shards.read_for(paths[1], game)
+    last_part.observation[-1, 0] = plane
+    shards.write(paths[1], game.key, last_part, game.openspiel)
+    expected = np.concatenate([shards.read_for(path, game).observation for path in paths])
+
+    observations = Window.load(game, paths, 0, CPU).training[0]
+
+    assert observations[:].numpy().tobytes() == expected.tobytes()
+    assert (observations.nbytes < expected.nbytes) == is_packed
 
 
 def test_loading_holds_one_copy_of_the_window(tmp_path: Path) -> None:
@@ -103,7 +124,8 @@ def test_the_newest_files_that_fit_are_kept(tmp_path: Path, game: AnyGame) -> No
     assert load_file_indexes(count_window_bytes(whole) - 1) == {1, 2, 3}
     assert load_file_indexes(count_window_bytes(newest) - 1) == load_file_indexes(0) == {3}
     limited = Window.load(game, paths, 0.2, CPU, 1, count_window_bytes(newest))
-    assert all(map(torch.equal, limited.training + limited.validation, newest.training + newest.validation))
+    for kept, expected in zip(limited.training + limited.validation, newest.training + newest.validation, strict=True):
+        assert torch.equal(kept[:], expected[:])
     assert limited.omission is not None
     assert (limited.omission.files, limited.omission.training_rows) == (2, len(whole) - len(newest))
     assert limited.omission.whole_window_bytes == count_window_bytes(whole)
