@@ -265,3 +265,5 @@ INITIAL_MODEL_UPLOADS = 5
 NETWORK_GROWTH = 5
 #: The built-in workloads of all nodes correct the boards and lengths that OpenSpiel declares wrongly.
 OPENSPIEL_CORRECTIONS = 5
+#: The built-in workloads of all nodes read OpenSpiel models of architecture 2.
+OPENSPIEL_ARCHITECTURES = 5

@@ -26,8 +26,8 @@ from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job
 #: How long a process waits for the others before it fails. This detects a frozen process on a healthy node.
 COLLECTIVE_TIMEOUT = timedelta(minutes=10)
 
-#: Computes the mean policy loss and value loss of a network on the tensors of a batch.
-LossFunction = Callable[..., tuple[Tensor, Tensor]]
+#: Computes the mean losses of a network on the tensors of a batch, such as the policy loss and the value loss.
+LossFunction = Callable[..., tuple[Tensor, ...]]
 
 
 def _is_under_torchrun() -> bool:
@@ -79,9 +79,13 @@ class SingleProcess:
     def open_job(self, job_dir: Path | None) -> Job:
         return Job.open(job_dir)
 
-    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, ...]:
         """Return the losses of the whole batch. Their backward pass leaves the whole batch's gradients."""
-        return function(network, *batch)
+        return self.stacked_losses(function, network, batch).unbind()
+
+    def stacked_losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> Tensor:
+        """Return the result of `losses` as one vector."""
+        return torch.stack(function(network, *batch))
 
     def copy_primary_weights(self, network: nn.Module) -> None:
         """Give every process the primary's weights, after a change that was not an optimizer step."""
@@ -119,7 +123,7 @@ class ProcessGroup(SingleProcess):
             return Job.open(job_dir)
         return _NonPrimaryProcessJob(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
 
-    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+    def stacked_losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> Tensor:
         rows = len(batch[0])
         if rows < self._size:
             raise WorkloadError(f"A batch of {rows} cannot be split among {self._size} processes; raise --batch-size.")
@@ -138,8 +142,7 @@ class ProcessGroup(SingleProcess):
         weighted = local_losses * (len(part[0]) * self._size / rows)
         mean = weighted.detach() / self._size
         dist.all_reduce(mean)
-        policy_loss, value_loss = weighted + (mean - weighted.detach())
-        return policy_loss, value_loss
+        return weighted + (mean - weighted.detach())
 
     def copy_primary_weights(self, network: nn.Module) -> None:
         for tensor in network.state_dict().values():
@@ -187,11 +190,9 @@ def _apply_synchronized_batch_norm(norm: nn.BatchNorm2d, features: Tensor) -> Te
     variance = squares / count - mean**2
     assert norm.running_mean is not None
     assert norm.running_var is not None
-    assert norm.num_batches_tracked is not None
     with torch.no_grad():
         norm.running_mean.lerp_(mean.float(), norm.momentum or 0.0)
         norm.running_var.lerp_((variance * count / (count - 1)).float(), norm.momentum or 0.0)
-        norm.num_batches_tracked.add_(1)
     scale = norm.weight * torch.rsqrt(variance + norm.eps).float()
     normalized: Tensor = (features - mean.float()[:, None, None]) * scale[:, None, None] + norm.bias[:, None, None]
     return normalized

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from executors.workloads import games
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.nn import net
-from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
+from executors.workloads.nn.modelfile import LATEST_ARCHITECTURE, MAX_BLOCKS, MAX_CHANNELS, NetSpec
 
 
 def parser() -> Arguments:
@@ -19,6 +19,12 @@ def parser() -> Arguments:
     arg_parser.add_argument(
         "--lines", choices=("on", "off"), default="off", help="add input features for the lines through each cell"
     )
+    arg_parser.add_argument(
+        "--architecture",
+        type=whole(1, LATEST_ARCHITECTURE),
+        default=1,
+        help="version of the network for an OpenSpiel game; 2 learns faster, but release 0.4.0 cannot read its models",
+    )
     return arg_parser
 
 
@@ -28,8 +34,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     game = games.load(args.config, args.openspiel)
     if game.openspiel and args.lines == "on":
         raise WorkloadError("Line features exist only for the built-in games; use --lines off with --openspiel.")
+    if not game.openspiel and args.architecture != 1:
+        raise WorkloadError(f"Architecture {args.architecture} exists only for OpenSpiel games; use --architecture 1.")
     job = Job.open(args.job_dir)
-    spec = NetSpec.of(game, args.channels, args.blocks, lines=args.lines == "on")
+    spec = NetSpec.of(game, args.channels, args.blocks, lines=args.lines == "on", architecture=args.architecture)
     net.save(job.out / "model.pt", net.untrained(game, spec, args.seed), 0)
     counts = {"steps": 0, "samples": 0}
     job.progress(counts, force=True)

@@ -156,7 +156,7 @@ def _compile_model_for_onnx_runtime(model: Model, game: AnyGame, threads: int, o
 
     try:
         if not isinstance(game, LineGame):
-            return Exported(game, model.graph, threads)
+            return Exported(game, model.int8_graph or model.graph, threads)
         return Compiled(game, model.weights, model.spec, threads)
     except (KeyError, ValueError) as error:
         raise WorkloadError(f"The weights in the model {origin} do not match its declared architecture.") from error

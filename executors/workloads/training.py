@@ -10,9 +10,11 @@ import math
 import pickle
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -30,8 +32,10 @@ from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
     run,
     whole,
 )
+from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.general import GeneralNet
 from executors.workloads.nn.layers import ResidualNet
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HIDDEN, NetSpec
 from executors.workloads.nn.optimizer import Optimizer
@@ -50,7 +54,10 @@ LAST_RATE = 0.1  # Fraction of the learning rate that remains at the end of the 
 # the gradient.
 WARM_UP = 0.05
 REVIVE_EVERY = 20  # Steps between resets of dead units, while the learning rate is high enough to kill units.
+REVIVE_FINAL_BOARD_EVERY = 100  # The same for a score head that also predicts the final board.
 REVIVED_BY = 256  # Number of positions sampled to detect dead units.
+#: Steps between two reads of the losses. Each read makes this process wait until a GPU has finished its work.
+READ_LOSSES_EVERY = 20
 EXAMINED = 1024  # Number of positions used to compute diagnostics after training.
 
 
@@ -65,30 +72,57 @@ class Trainer:
         self.step = 0
         self.samples = 0
         self.optimizer = Optimizer(network.parameters(), network.kernels(), weight_decay=chosen.weight_decay)
-        self.recent = torch.zeros(2)
+        self._predicts_final_board = isinstance(network, GeneralNet) and network.final_board is not None
+        self._recent = torch.zeros(2)
+        self._unread_losses: list[Tensor] = []
+        self._loss_weights = torch.tensor([1.0, chosen.value_weight, 1.0]).to(window.device)
         self.group = distributed.SingleProcess()
 
     def advance(self) -> None:
         """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
-        batch = self.window.batch(self.chosen.seed, self.step, self.chosen.batch_size)
-        if self.step % REVIVE_EVERY == 0 and self.step <= self.steps * 3 // 4:
+        batch = self.window.batch(
+            self.chosen.seed, self.step, self.chosen.batch_size, with_last_turn=self._predicts_final_board
+        )
+        revival_interval = REVIVE_FINAL_BOARD_EVERY if self._predicts_final_board else REVIVE_EVERY
+        if self.step % revival_interval == 0 and self.step <= self.steps * 3 // 4:
             sample = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
             net.revive(self.network, sample, self.chosen.seed + self.step)
             self.group.copy_primary_weights(self.network)
-        policy_loss, value_loss = self.group.losses(losses, self.network, batch)
-        torch.autograd.backward(policy_loss + self.chosen.value_weight * value_loss)
+        step_losses = self.group.stacked_losses(losses, self.network, batch)
+        step_losses.backward(self._loss_weights[: len(step_losses)])  # type: ignore[no-untyped-call]
         progress = self.step / self.steps
         rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
         rate *= min(1.0, (self.step + 1) / (WARM_UP * self.steps))
         self.optimizer.step(self.chosen.learning_rate * rate, GRADIENT_CLIP)
-        step_losses = torch.stack([policy_loss.detach(), value_loss.detach()]).cpu()
-        self.recent = step_losses if self.step == 0 else 0.9 * self.recent + 0.1 * step_losses
-        if not bool(torch.isfinite(step_losses).all()):
-            raise WorkloadError(
-                f"The loss became {step_losses.tolist()} at step {self.step}; lower --learning-rate and train again."
-            )
+        self._unread_losses.append(step_losses.detach())
         self.step += 1
         self.samples += len(batch[0])
+        if self.has_read_losses:
+            self._read_losses()
+
+    @property
+    def has_read_losses(self) -> bool:
+        """Whether the last step has updated `metrics`, so that using them does not wait for the device."""
+        return self.step == 1 or self.step % READ_LOSSES_EVERY == 0 or self.step == self.steps
+
+    @property
+    def recent(self) -> Tensor:
+        """The moving averages of the policy loss and the value loss."""
+        self._read_losses()
+        return self._recent
+
+    def _read_losses(self) -> None:
+        """Add the losses of the latest steps to their averages. Raises WorkloadError if training has diverged."""
+        if not self._unread_losses:
+            return
+        unread_losses = torch.stack(self._unread_losses).cpu()
+        self._unread_losses.clear()
+        for step, step_losses in enumerate(unread_losses, start=self.step - len(unread_losses)):
+            if not bool(torch.isfinite(step_losses).all()):
+                raise WorkloadError(
+                    f"The loss became {step_losses.tolist()} at step {step}; lower --learning-rate and train again."
+                )
+            self._recent = step_losses[:2].clone() if step == 0 else 0.9 * self._recent + 0.1 * step_losses[:2]
 
     @property
     def counts(self) -> dict[str, int]:
@@ -124,17 +158,30 @@ class Trainer:
 
     def resume(self, state: dict[str, Any]) -> None:
         self.step, self.samples = state["step"], state["samples"]
-        self.recent = state["recent"]
+        self._recent = state["recent"]
         self.optimizer.restore(state["optimizer"])
         self.network.load_state_dict(state["weights"])
 
 
 def losses(
-    network: ResidualNet, observation: Tensor, policy: Tensor, score: Tensor, choices: Tensor | None = None
-) -> tuple[Tensor, Tensor]:
-    """Return the batch's mean cross-entropy losses for the policy and the scores, in nats."""
-    logits, log_scores = network(observation)
-    return -(policy * _compute_log_policy(logits, choices)).sum(1).mean(), -(score * log_scores).sum(1).mean()
+    network: ResidualNet,
+    observation: Tensor,
+    policy: Tensor,
+    score: Tensor,
+    choices: Tensor | None = None,
+    last_turn: Tensor | None = None,
+) -> tuple[Tensor, ...]:
+    """Return the batch's mean cross-entropy losses for the policy and the scores, in nats.
+
+    With ``last_turn``, the loss of the final board follows.
+    """
+    logits, log_scores, *board_loss = network(observation) if last_turn is None else network(observation, last_turn)
+    weight = -1 / len(observation)
+    return (
+        (policy * _compute_log_policy(logits, choices)).sum() * weight,
+        (score * log_scores).sum() * weight,
+        *board_loss,
+    )
 
 
 def _compute_log_policy(logits: Tensor, choices: Tensor | None = None) -> Tensor:
@@ -177,6 +224,19 @@ def condition(network: ResidualNet, window: Window) -> dict[str, str]:
         entropy = float(-(log_policy.exp() * log_policy).sum(1).mean())
         dead = int(net.dead_units(network, observation).sum())
     return {"dead_units": f"{dead} of {SCORE_HIDDEN}", "policy_entropy": f"{entropy:.3f}"}
+
+
+def _quantize_on_window(game: AnyGame, window: Window, graph: bytes) -> bytes:
+    """Return the int8 version of a graph, calibrated on training positions, or b"" if it is not accurate enough."""
+    from executors.workloads.nn import quantization  # The built-in games are trained without ONNX Runtime.
+
+    observations, _, _, choices = (
+        tensor.cpu().numpy() for tensor in window.batch(0, 0, 2 * quantization.SAMPLE_POSITIONS)
+    )
+    # The padding of `choices` marks an additional last column.
+    legal = np.zeros((len(choices), game.actions + 1), np.bool_)
+    np.put_along_axis(legal, choices, True, 1)
+    return quantization.quantize_graph(game, graph, observations, legal[:, :-1])
 
 
 def parser() -> Arguments:
@@ -257,13 +317,14 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
             group.leave()
             return EXIT_STOPPED
         trainer.advance()
-        job.progress(trainer.counts, trainer.metrics)
+        if trainer.has_read_losses or device.type == "cpu":
+            job.progress(trainer.counts, trainer.metrics)
         if trainer.step % args.checkpoint_steps == 0:
             trainer.checkpoint(checkpoint_path, fingerprint)
     group.leave()
     if not group.is_primary:
         return EXIT_OK
-    net.save(job.out / "model.pt", network, previous_steps + steps)
+    net.save(job.out / "model.pt", network, previous_steps + steps, partial(_quantize_on_window, game, window))
     metrics = {
         **trainer.metrics,
         **validate(network, window),

@@ -8,9 +8,11 @@ from executors.engines.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
     TRAINING_RAM_BYTES,
     PipelineHyperparameters,
+    add_template_parameters,
     build_builtin_game_config,
     builtin_job_templates,
 )
+from statemachine.feature_levels import OPENSPIEL_ARCHITECTURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -25,33 +27,46 @@ WINDOW_BYTES = 3 * GIB
 SAMPLES_PER_POSITION = 4
 #: The most cores that a self-play job on a GPU uses for its search processes. A smaller machine grants fewer.
 GPU_SELFPLAY_CORES = 8
+WINDOW_GROWTH_PERCENT = 50
 
 
-def build_openspiel_job_templates() -> dict[str, Template]:
-    """Return the templates by name. They differ from those of the built-in games only in `--openspiel`."""
+def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
+    """Return the templates by name. They add `--openspiel` and the architecture to those of the built-in games."""
     return {
-        f"{OPENSPIEL}-{name}": replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}"))
+        f"{OPENSPIEL}-{name}": add_missing_parameters(
+            f"{OPENSPIEL}-{name}", replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}")), level
+        )
         for name, template in builtin_job_templates(nice=5).items()
     }
 
 
+def add_missing_parameters(name: str, template: Template, level: int) -> Template:
+    """Return a template with the parameters that new configs need. Their defaults change nothing for other configs."""
+    if name != f"{OPENSPIEL}-initial" or level < OPENSPIEL_ARCHITECTURES or "architecture" in template.defaults:
+        return template
+    return add_template_parameters(template, architecture="1")
+
+
 def build_openspiel_game_config(
-    facts: OpenSpielGameProperties, sizes: PipelineHyperparameters, *, gpu: bool = False
+    facts: OpenSpielGameProperties,
+    sizes: PipelineHyperparameters,
+    *,
+    gpu: bool = False,
+    level: int = SUPPORTED_FEATURE_LEVEL,
 ) -> GameConfig:
-    """Return the game config that trains an OpenSpiel game."""
+    """Return the config that trains an OpenSpiel game in a cluster at a feature level."""
     needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=7 * GIB) if gpu else Needs(cpu_slots=1)
     config = build_builtin_game_config(sizes, needs, replace(needs, ram_bytes=TRAINING_RAM_BYTES) if gpu else needs)
 
     def bind_stage_to_game(stage: Stage) -> Stage:
         return replace(stage, template=f"{OPENSPIEL}-{stage.template}", params={**stage.params, OPENSPIEL: facts.rules})
 
-    if gpu:
-        stage = replace(config.selfplay.stage, needs=replace(needs, cpu_slots=GPU_SELFPLAY_CORES))
-        config = replace(config, selfplay=replace(config.selfplay, stage=stage))
-    else:
+    if not gpu:
         # With the default amounts, these matches would take more CPU time than self-play and training together.
         gate = replace(config.gate, watch_games=2 * sizes.floor_games, rating_games=2 * sizes.floor_games)
         config = replace(config, gate=gate)
+    if level >= OPENSPIEL_ARCHITECTURES:
+        config = _use_second_architecture(config, gpu=gpu)
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(
         config,
@@ -60,15 +75,47 @@ def build_openspiel_game_config(
     )
 
 
-def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool = False) -> PipelineHyperparameters:
+def _use_second_architecture(config: GameConfig, *, gpu: bool) -> GameConfig:
+    config = replace(config, initial=replace(config.initial, params={**config.initial.params, "architecture": "2"}))
+    if not gpu:
+        return config
+    stage = config.selfplay.stage
+    stage = replace(stage, needs=replace(stage.needs or Needs(), cpu_slots=GPU_SELFPLAY_CORES))
+    return replace(config, selfplay=replace(config.selfplay, stage=stage))
+
+
+def choose_default_hyperparameters(
+    facts: OpenSpielGameProperties, *, gpu: bool = False, level: int = SUPPORTED_FEATURE_LEVEL
+) -> PipelineHyperparameters:
     """Return the default hyperparameters. Amounts are chosen in positions and converted with the game's length."""
+    sizes = _choose_first_architecture_defaults(facts, gpu=gpu)
+    if level < OPENSPIEL_ARCHITECTURES:
+        return sizes
+    if gpu:
+        return replace(
+            sizes,
+            # The usual size of a job with all its cores. The autoscaler estimates the demand from it until jobs run.
+            games_per_job=sizes.games_between,
+            window_growth=WINDOW_GROWTH_PERCENT,
+            # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
+            groups_per_job=max(_count_games(facts, 16_000, max_games=256) // _count_games_per_group(facts), 50),
+        )
+    return sizes
 
-    def convert_positions_to_games(positions: int, max_games: int = 10**7) -> int:
-        return min(max(positions // facts.plies, 8), max_games)
 
-    group = 2 if facts.players == 2 else 2 * facts.players
-    games_per_job = convert_positions_to_games(4_000, max_games=256)
-    groups_per_job = max(convert_positions_to_games(3_000, max_games=200) // group, 4)
+def _count_games(facts: OpenSpielGameProperties, positions: int, max_games: int = 10**7) -> int:
+    return min(max(positions // facts.plies, 8), max_games)
+
+
+def _count_games_per_group(facts: OpenSpielGameProperties) -> int:
+    return 2 if facts.players == 2 else 2 * facts.players
+
+
+def _choose_first_architecture_defaults(facts: OpenSpielGameProperties, *, gpu: bool) -> PipelineHyperparameters:
+    """Return the defaults of release 0.4.0. They must not change, so that repeating its commands stays idempotent."""
+    group = _count_games_per_group(facts)
+    games_per_job = _count_games(facts, 4_000, max_games=256)
+    groups_per_job = max(_count_games(facts, 3_000, max_games=200) // group, 4)
     sizes = PipelineHyperparameters(
         players=facts.players,
         weight=10,
@@ -78,13 +125,13 @@ def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool 
         simulations=16,
         games_between=2 * games_per_job,
         window_games=8 * games_per_job,
-        window_growth=50,
+        window_growth=WINDOW_GROWTH_PERCENT,
         steps=1000 * facts.plies * SAMPLES_PER_POSITION // 128,
         batch_size=128,
         learning_rates={
             0: "0.004",
-            convert_positions_to_games(150_000): "0.002",
-            convert_positions_to_games(450_000): "0.001",
+            _count_games(facts, 150_000): "0.002",
+            _count_games(facts, 450_000): "0.001",
         },
         groups_per_job=groups_per_job,
         floor_games=groups_per_job * group,
@@ -103,29 +150,26 @@ def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool 
     if not gpu:
         return sizes
     window_positions = min(2_000_000, WINDOW_BYTES // facts.position_bytes)
-    games_between = convert_positions_to_games(window_positions // 8, max_games=20_000)
     return replace(
         sizes,
         channels=96,
         blocks=8,
         simulations=64,
-        # The usual size of a job with all its cores. The autoscaler estimates the demand from it until jobs run.
-        games_per_job=games_between,
+        games_per_job=256,
         concurrent_games=256,
         job_ms=120_000,
         stock=1,
-        games_between=games_between,
-        window_games=convert_positions_to_games(window_positions, max_games=160_000),
+        games_between=_count_games(facts, window_positions // 8, max_games=20_000),
+        window_games=_count_games(facts, window_positions, max_games=160_000),
         window_growth=0,
         steps=1000 * facts.plies * SAMPLES_PER_POSITION // 512 + 1,
         batch_size=512,
         learning_rates={
             0: "0.002",
-            convert_positions_to_games(5_000_000): "0.001",
-            convert_positions_to_games(50_000_000): "0.0003",
+            _count_games(facts, 5_000_000): "0.001",
+            _count_games(facts, 50_000_000): "0.0003",
         },
-        # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
-        groups_per_job=max(convert_positions_to_games(16_000, max_games=256) // group, 50),
+        groups_per_job=50,
         floor_games=200,
         cap_games=2_000,
         baseline_games=200,

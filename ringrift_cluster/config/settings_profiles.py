@@ -94,12 +94,12 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
         ),
     }
     if level >= LINE_FEATURES:
-        by_name["initial"] = _add_template_parameters(by_name["initial"], lines="off")
-        by_name["training"] = _add_template_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
+        by_name["initial"] = add_template_parameters(by_name["initial"], lines="off")
+        by_name["training"] = add_template_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
     return by_name
 
 
-def _add_template_parameters(template: Template, **defaults: str) -> Template:
+def add_template_parameters(template: Template, **defaults: str) -> Template:
     """Return a copy of the template with additional parameters, each passed as a command-line option."""
     options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
     return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})

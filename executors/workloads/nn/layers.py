@@ -9,13 +9,22 @@ from torch.nn import functional
 from executors.workloads.nn.modelfile import SCORE_HIDDEN, SCORE_MAPS, NetSpec
 
 
+class _BatchNorm(nn.BatchNorm2d):
+    """Batch normalization that does not count its batches, which would take one GPU operator per layer and step."""
+
+    def forward(self, features: Tensor) -> Tensor:
+        statistics = self.running_mean, self.running_var
+        momentum = self.momentum or 0.0
+        return functional.batch_norm(features, *statistics, self.weight, self.bias, self.training, momentum, self.eps)
+
+
 class Convolution(nn.Module):
     """A convolution that preserves height and width, followed by batch normalization."""
 
     def __init__(self, inputs: int, outputs: int, size: int) -> None:
         super().__init__()
         self.convolution = nn.Conv2d(inputs, outputs, size, padding=size // 2, bias=False)
-        self.norm = nn.BatchNorm2d(outputs)
+        self.norm = _BatchNorm(outputs)
 
     def forward(self, features: Tensor) -> Tensor:
         normalised: Tensor = self.norm(self.convolution(features))
@@ -70,8 +79,11 @@ class ResidualNet(nn.Module):
 
     def log_scores(self, features: Tensor) -> Tensor:
         """Return the log scores [batch, players]. Score 0 belongs to the player to move, score 1 to the next seat."""
-        hidden = functional.relu(self.score_hidden(mean_max_pool(self.score_maps(features))))
-        return functional.log_softmax(self.score(hidden).float(), 1)
+        return functional.log_softmax(self.score(self.compute_score_features(features)).float(), 1)
+
+    def compute_score_features(self, features: Tensor) -> Tensor:
+        """Return the hidden layer of the score head, [batch, SCORE_HIDDEN]."""
+        return functional.relu(self.score_hidden(mean_max_pool(self.score_maps(features))))
 
     def kernels(self) -> list[Tensor]:
         """Return the weights of the residual blocks' convolutions, each of which feeds a batch normalization."""

@@ -19,8 +19,10 @@ from executors.workloads.contract import WorkloadError, read_bounded
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.games.boards import CONFIGS
 
-#: Format 2 adds the OpenSpiel game and the ONNX graph. Models of the built-in games keep format 1.
-FORMAT, OPENSPIEL_FORMAT = 1, 2
+#: Format 2 adds the OpenSpiel game and the ONNX graph. Format 3 adds architecture 2 and the int8 graph. A model keeps
+#: the oldest format that can hold it, so that earlier releases can read it.
+FORMAT, OPENSPIEL_FORMAT, ARCHITECTURE_FORMAT = 1, 2, 3
+LATEST_ARCHITECTURE = 2
 MAX_CHANNELS, MAX_BLOCKS = 512, 64
 STEM = 7  # Kernel size of the first convolution, which covers every line of four through the center cell.
 POLICY_MAPS, SCORE_MAPS, SCORE_HIDDEN = 16, 16, 32
@@ -38,6 +40,9 @@ class NetSpec:
     ``lines``: whether the network receives line features, and its blocks use column and board averages. Releases before
     feature level 3 cannot read models with ``lines``.
     ``openspiel``: the OpenSpiel game that the network plays. Such a network has neither ``rows`` nor ``lines``.
+    ``architecture``: the version of the network for OpenSpiel games. Version 2 also predicts the final board, sees the
+    corrected board of a game whose shape OpenSpiel declares wrongly, and plays in int8 on CPUs. Releases before feature
+    level 5 cannot read it.
     """
 
     config: str
@@ -46,28 +51,34 @@ class NetSpec:
     rows: bool = True
     lines: bool = False
     openspiel: str = ""
+    architecture: int = 1
 
     @classmethod
-    def of(cls, game: AnyGame, channels: int, blocks: int, *, lines: bool = False) -> NetSpec:
+    def of(cls, game: AnyGame, channels: int, blocks: int, *, lines: bool = False, architecture: int = 1) -> NetSpec:
         """Return the spec of a new network for a game."""
-        return cls(game.key, channels, blocks, rows=not game.openspiel, lines=lines, openspiel=game.openspiel)
+        return cls(game.key, channels, blocks, not game.openspiel, lines, game.openspiel, architecture)
 
     def description(self) -> dict[str, object]:
         """Return the spec for a model file, omitting disabled features so that older releases can read it."""
-        return {name: value for name, value in asdict(self).items() if value is not False and value != ""}
+        fields = {name: value for name, value in asdict(self).items() if value is not False and value != ""}
+        if self.architecture == 1:
+            del fields["architecture"]
+        return fields
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
     """The contents of a model file. ``steps`` is the number of optimizer steps that the weights were trained for.
 
-    ``graph`` is the network in ONNX format. Only models of OpenSpiel games contain one.
+    ``graph`` is the network in ONNX format. Only models of OpenSpiel games contain one. ``int8_graph`` is a faster
+    approximation of it, which a model of architecture 2 may contain.
     """
 
     spec: NetSpec
     steps: int
     weights: Mapping[str, Array]
     graph: bytes = b""
+    int8_graph: bytes = b""
 
 
 def read(path: Path, config: str | None = None) -> Model:
@@ -94,8 +105,8 @@ def read(path: Path, config: str | None = None) -> Model:
         raise WorkloadError(f"The weights in the model {path} do not match its declared architecture.")
     if not all(bool(np.isfinite(weight).all()) for weight in weights.values()):
         raise WorkloadError(f"The model {path} has NaN or infinite weights; train it again.")
-    graph = content.get("graph")
-    return Model(spec, steps, weights, graph.tobytes() if isinstance(graph, np.ndarray) else b"")
+    graphs = (content.get(name) for name in ("graph", "int8_graph"))
+    return Model(spec, steps, weights, *(graph.tobytes() if isinstance(graph, np.ndarray) else b"" for graph in graphs))
 
 
 def read_for(path: Path, game: AnyGame) -> Model:
@@ -146,10 +157,10 @@ def _rebuild_tensor(storage: Array, offset: int, shape: tuple[int, ...], strides
 
 
 def _parse_architecture_and_step_count(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
-    if content.get("format") not in (FORMAT, OPENSPIEL_FORMAT):
+    if content.get("format") not in (FORMAT, OPENSPIEL_FORMAT, ARCHITECTURE_FORMAT):
         raise WorkloadError(
             f"The model {path} has format {content.get('format')!r}, "
-            f"but this release supports only formats {FORMAT} and {OPENSPIEL_FORMAT}."
+            f"but this release supports only formats {FORMAT} to {ARCHITECTURE_FORMAT}."
         )
     spec_fields, steps = content.get("spec"), content.get("steps")
     try:
@@ -160,6 +171,11 @@ def _parse_architecture_and_step_count(path: Path, content: dict[str, Any]) -> t
     for name, (size, limit) in sizes.items():
         if type(size) is not int or not 0 <= size <= limit:
             raise WorkloadError(f"The model {path} specifies {size!r} {name}; expected 0 to {limit}.")
+    if type(spec.architecture) is not int or not 1 <= spec.architecture <= LATEST_ARCHITECTURE:
+        raise WorkloadError(
+            f"The model {path} has architecture {spec.architecture!r}; expected 1 to {LATEST_ARCHITECTURE}. "
+            "Upgrade this installation."
+        )
     has_game = type(spec.config) is type(spec.openspiel) is str and (spec.openspiel or spec.config in CONFIGS)
     if not has_game or type(steps) is not int or steps < 0:
         raise WorkloadError(f"The model {path} does not specify a valid game config and training step count.")

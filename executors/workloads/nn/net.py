@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import cast
@@ -29,6 +30,7 @@ from executors.workloads.nn.layers import (  # noqa: F401 - 0.3.0 exported Board
 )
 from executors.workloads.nn.lines import LineTables, stem_shape
 from executors.workloads.nn.modelfile import (  # noqa: F401 - 0.3.0 exported the sizes of the score head
+    ARCHITECTURE_FORMAT,
     DISCS,
     FORMAT,
     OPENSPIEL_FORMAT,
@@ -38,6 +40,9 @@ from executors.workloads.nn.modelfile import (  # noqa: F401 - 0.3.0 exported th
     NetSpec,
 )
 from executors.workloads.search import Network
+
+#: Maps a float ONNX graph to an int8 graph, or to b"" if there is none.
+Quantizer = Callable[[bytes], bytes]
 
 ALIVE = 0.01  # A unit that is active in a smaller fraction of positions is considered dead.
 
@@ -185,25 +190,30 @@ def playing(net: ResidualNet, device: torch.device) -> Network:
     return DeviceNetwork(net, device, half_precision(device))
 
 
-def encode(net: ResidualNet, steps: int, *, graph: bool = True) -> bytes:
+def encode(net: ResidualNet, steps: int, *, graph: bool = True, quantize: Quantizer | None = None) -> bytes:
     """Serialize a network as a model file. ``steps`` is the number of optimizer steps that it was trained for.
 
-    Without ``graph``, the result omits the ONNX graph, whose bytes can depend on the machine.
+    Without ``graph``, the result omits the ONNX graph, whose bytes can depend on the machine. ``quantize`` derives
+    the int8 graph of a network of architecture 2.
     """
     # Use contiguous copies so that equal weights give identical bytes regardless of their memory layout.
     weights = {name: value.detach().cpu().contiguous() for name, value in net.state_dict().items()}
     content = {"format": FORMAT, "spec": net.spec.description(), "steps": steps, "weights": weights}
     if isinstance(net, GeneralNet) and graph:
-        onnx_graph = torch.frombuffer(bytearray(net.export()), dtype=torch.uint8)
-        content |= {"format": OPENSPIEL_FORMAT, "graph": onnx_graph}
+        graphs = {"graph": net.export()}
+        is_first_architecture = net.spec.architecture == 1
+        if quantize and not is_first_architecture and (int8_graph := quantize(graphs["graph"])):
+            graphs["int8_graph"] = int8_graph
+        content["format"] = OPENSPIEL_FORMAT if is_first_architecture else ARCHITECTURE_FORMAT
+        content |= {name: torch.frombuffer(bytearray(value), dtype=torch.uint8) for name, value in graphs.items()}
     buffer = io.BytesIO()
     torch.save(content, buffer)
     return buffer.getvalue()
 
 
-def save(path: Path, net: ResidualNet, steps: int) -> None:
+def save(path: Path, net: ResidualNet, steps: int, quantize: Quantizer | None = None) -> None:
     """Write a model file atomically."""
-    write_atomically(path, encode(net, steps))
+    write_atomically(path, encode(net, steps, quantize=quantize))
 
 
 def load(path: Path, game: AnyGame) -> tuple[ResidualNet, int]:

@@ -22,9 +22,12 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config import game_module_settings, openspiel_settings
+from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.protocol.configs import ConfigChanged
 from statemachine.feature_levels import OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
 
 
 class CreatedGame(msgspec.Struct, frozen=True):
@@ -146,21 +149,27 @@ def _create_openspiel_config(
         )
     if level < OPENSPIEL_CORRECTIONS and (own_game or python_games.uses_bundled_game(facts.rules)):
         raise fail(f"a game in Python {format_feature_level_requirement(OPENSPIEL_CORRECTIONS, level)}.", EXIT_REFUSED)
-    sizes = replace(openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu), **given_sizes)
-    config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu)
     project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
-    if project:
-        config = game_module_settings.bind_config_to_project(config, project)
+
+    def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
+        defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
+        sizes = replace(defaults, **given_sizes)
+        config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu, level=feature_level)
+        return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
+
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
     setting = f"config/{name}"
     is_new = setting not in existing
+    sizes, config = build_config(OPENSPIEL_GAMES)
+    # The same command may have created the config before an upgrade, with the defaults of that time.
+    if is_new or not _equals_stored_config(existing[setting], config):
+        sizes, config = build_config(level)
     change = None
     if is_new and own_game:
         change = game_module.create_config_with_project(call.client, name, config, values, project, own_game, by)
         has_this_config = True
     elif is_new:
-        for template_name, template in openspiel_settings.build_openspiel_job_templates().items():
-            _create_setting_if_missing(call.client, f"template/{template_name}", template, by)
+        _prepare_templates(call.client, level, by)
         if values:
             change = call.client.config_create(
                 name, values, setting=msgspec.json.decode(settings_codec.encode(config)), by=by
@@ -189,6 +198,21 @@ def _create_openspiel_config(
         module=game_module.summarize_module(own_game, project) if own_game else None,
     )
     call.emit(result, lambda game: _format_created_game(game, change))
+
+
+def _prepare_templates(client: Client, level: int, by: str) -> None:
+    """Create the job templates, and add the missing parameters to those that an earlier release created."""
+    rows = {row.name: row for row in client.settings().settings}
+    for name, template in openspiel_settings.build_openspiel_job_templates(level).items():
+        row = rows.get(f"template/{name}")
+        if row is None:
+            _create_setting_if_missing(client, f"template/{name}", template, by)
+            continue
+        stored = msgspec.json.decode(row.value, type=Template)
+        extended = openspiel_settings.add_missing_parameters(name, stored, level)
+        if extended != stored:
+            value = msgspec.Raw(settings_codec.encode(extended).encode())
+            client.change_setting(row.name, value, expected_version=row.version, by=by)
 
 
 def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: int) -> list[str]:

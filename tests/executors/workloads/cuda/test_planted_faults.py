@@ -112,8 +112,8 @@ FAULTS = [
     Fault(
         "gpu-loss-after-resume",
         "training.py",
-        "value_loss.detach()]).cpu()",
-        "value_loss.detach()])",
+        "self._unread_losses).cpu()",
+        "self._unread_losses)",
         SAME_DEVICE,
         TRAINING,
     ),
