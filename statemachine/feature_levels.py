@@ -267,3 +267,7 @@ NETWORK_GROWTH = 5
 OPENSPIEL_CORRECTIONS = 5
 #: The built-in workloads of all nodes read OpenSpiel models of architecture 2.
 OPENSPIEL_ARCHITECTURES = 5
+#: The built-in workloads of all nodes load OpenSpiel games that are written in Python.
+PYTHON_GAMES = 5
+#: Pending self-play items are replaced when the champion changes.
+CURRENT_CHAMPION_SELFPLAY = 5

@@ -25,13 +25,17 @@ GIB = 1 << 30
 WINDOW_BYTES = 3 * GIB
 #: Number of times that training samples each new position.
 SAMPLES_PER_POSITION = 4
+#: The same for architecture 2 on CPUs, in percent.
+CPU_SAMPLES_PERCENT = 125
 #: The most cores that a self-play job on a GPU uses for its search processes. A smaller machine grants fewer.
 GPU_SELFPLAY_CORES = 8
 WINDOW_GROWTH_PERCENT = 50
+#: The parameters that the templates of release 0.4.0 lack, with the values that its programs use.
+_NEWER_PARAMETERS = {f"{OPENSPIEL}-initial": {"architecture": "1"}, f"{OPENSPIEL}-selfplay": {"considered": "16"}}
 
 
 def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
-    """Return the templates by name. They add `--openspiel` and the architecture to those of the built-in games."""
+    """Return the templates by name. They add `--openspiel` and a few parameters to those of the built-in games."""
     return {
         f"{OPENSPIEL}-{name}": add_missing_parameters(
             f"{OPENSPIEL}-{name}", replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}")), level
@@ -42,9 +46,9 @@ def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[
 
 def add_missing_parameters(name: str, template: Template, level: int) -> Template:
     """Return a template with the parameters that new configs need. Their defaults change nothing for other configs."""
-    if name != f"{OPENSPIEL}-initial" or level < OPENSPIEL_ARCHITECTURES or "architecture" in template.defaults:
-        return template
-    return add_template_parameters(template, architecture="1")
+    defaults = _NEWER_PARAMETERS.get(name, {}) if level >= OPENSPIEL_ARCHITECTURES else {}
+    missing = {parameter: value for parameter, value in defaults.items() if parameter not in template.defaults}
+    return add_template_parameters(template, **missing)
 
 
 def build_openspiel_game_config(
@@ -66,7 +70,7 @@ def build_openspiel_game_config(
         gate = replace(config.gate, watch_games=2 * sizes.floor_games, rating_games=2 * sizes.floor_games)
         config = replace(config, gate=gate)
     if level >= OPENSPIEL_ARCHITECTURES:
-        config = _use_second_architecture(config, gpu=gpu)
+        config = _use_second_architecture(config, sizes, gpu=gpu)
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(
         config,
@@ -75,13 +79,17 @@ def build_openspiel_game_config(
     )
 
 
-def _use_second_architecture(config: GameConfig, *, gpu: bool) -> GameConfig:
+def _use_second_architecture(config: GameConfig, sizes: PipelineHyperparameters, *, gpu: bool) -> GameConfig:
     config = replace(config, initial=replace(config.initial, params={**config.initial.params, "architecture": "2"}))
-    if not gpu:
-        return config
     stage = config.selfplay.stage
-    stage = replace(stage, needs=replace(stage.needs or Needs(), cpu_slots=GPU_SELFPLAY_CORES))
-    return replace(config, selfplay=replace(config.selfplay, stage=stage))
+    if gpu:
+        stage = replace(stage, needs=replace(stage.needs or Needs(), cpu_slots=GPU_SELFPLAY_CORES))
+        return replace(config, selfplay=replace(config.selfplay, stage=stage))
+    # With as many root actions as simulations, the search would look only one move ahead.
+    considered = min(max(sizes.simulations // 2, 4), 16)
+    stage = replace(stage, params={**stage.params, "considered": str(considered)})
+    gate = replace(config.gate, watch_games=sizes.floor_games, rating_games=sizes.floor_games)
+    return replace(config, selfplay=replace(config.selfplay, stage=stage), gate=gate)
 
 
 def choose_default_hyperparameters(
@@ -96,11 +104,30 @@ def choose_default_hyperparameters(
             sizes,
             # The usual size of a job with all its cores. The autoscaler estimates the demand from it until jobs run.
             games_per_job=sizes.games_between,
+            concurrent_games=1_024,
             window_growth=WINDOW_GROWTH_PERCENT,
             # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
             groups_per_job=max(_count_games(facts, 16_000, max_games=256) // _count_games_per_group(facts), 50),
         )
-    return sizes
+    games_per_job = _count_games(facts, 8_000, max_games=512)
+    group = _count_games_per_group(facts)
+    groups_per_job = max(_count_games(facts, 5_000, max_games=200) // group, 4)
+    return replace(
+        sizes,
+        games_per_job=games_per_job,
+        simulations=8,
+        games_between=2 * games_per_job,
+        window_games=4 * games_per_job,
+        # On a CPU, training on a position costs as much as playing it, and new games teach more than repeated ones.
+        steps=1000 * facts.plies * CPU_SAMPLES_PERCENT // 100 // 64 + 1,
+        batch_size=64,
+        learning_rates={0: "0.004", _count_games(facts, 100_000): "0.002", _count_games(facts, 300_000): "0.001"},
+        groups_per_job=groups_per_job,
+        floor_games=groups_per_job * group,
+        cap_games=4 * groups_per_job * group,
+        baseline_games=groups_per_job // 2 * group,
+        harness_simulations=4,
+    )
 
 
 def _count_games(facts: OpenSpielGameProperties, positions: int, max_games: int = 10**7) -> int:

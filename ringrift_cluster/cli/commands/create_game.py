@@ -21,10 +21,10 @@ from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliConte
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
-from ringrift_cluster.config import game_module_settings, openspiel_settings
+from ringrift_cluster.config import game_module_settings, network_sizes, openspiel_settings
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.protocol.configs import ConfigChanged
-from statemachine.feature_levels import OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES
+from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -72,7 +72,7 @@ def create_config(
         int | None, Option(help="Number of residual blocks. Default: 3, or 8 with --gpu.", min=0, max=64)
     ] = None,
     simulations: Annotated[
-        int | None, Option(help="Simulations per self-play move. Default: 16, or 64 with --gpu.", min=1, max=4096)
+        int | None, Option(help="Simulations per self-play move. Default: 8, or 64 with --gpu.", min=1, max=4096)
     ] = None,
     by: By = "cli",
 ) -> None:
@@ -147,14 +147,16 @@ def _create_openspiel_config(
             "finish upgrading its nodes first.",
             EXIT_REFUSED,
         )
-    if level < OPENSPIEL_CORRECTIONS and (own_game or python_games.uses_bundled_game(facts.rules)):
-        raise fail(f"a game in Python {format_feature_level_requirement(OPENSPIEL_CORRECTIONS, level)}.", EXIT_REFUSED)
+    if level < PYTHON_GAMES and (own_game or python_games.uses_bundled_game(facts.rules)):
+        raise fail(f"a game in Python {format_feature_level_requirement(PYTHON_GAMES, level)}.", EXIT_REFUSED)
     project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
 
     def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
         defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
         sizes = replace(defaults, **given_sizes)
         config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu, level=feature_level)
+        if feature_level >= NETWORK_GROWTH:
+            config = network_sizes.enable_growth(config, sizes, facts.cells)
         return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
 
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}

@@ -25,7 +25,7 @@ from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import SPEED_MEASUREMENT
+from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -130,12 +130,15 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     lost_items = _list_items_with_lost_inputs(state, key, champion)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
     commands: list[Command] = [CancelWork(work=name, reason=reason) for name in lost_items]
+    outdated_items = sorted(set(_list_items_of_former_champions(state, key, champion)) - set(lost_items))
+    commands += [CancelWork(work=name, reason="the item's model is no longer the champion") for name in outdated_items]
+    cancelled_count = len(commands)
 
-    pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - len(lost_items)
+    pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - cancelled_count
     # User-submitted items count only while they run, because a pending one may never be scheduled.
     queue_depth = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
     if group:
-        queue_depth += group.pending_pipeline_items - len(lost_items)
+        queue_depth += group.pending_pipeline_items - cancelled_count
     missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
 
     totals = state.totals.get(key)
@@ -159,14 +162,29 @@ def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
     unavailable = filter_models_read_by_unfinished_work(state, key, availability.is_artifact_unavailable) - {champion}
+    return _list_pending_pipeline_items_that_read(state, key, unavailable)
+
+
+def _list_items_of_former_champions(state: State, key: str, champion: str) -> list[str]:
+    """Return this controller's pending items that were queued before the champion changed.
+
+    On a few cores, these items would play all games of the next generation with the weaker model.
+    """
+    if not state.cluster.supports(CURRENT_CHAMPION_SELFPLAY) or availability.is_artifact_unavailable(state, champion):
+        return []
+    models = filter_models_read_by_unfinished_work(state, key, lambda state, digest: digest in state.models)
+    return _list_pending_pipeline_items_that_read(state, key, models - {champion})
+
+
+def _list_pending_pipeline_items_that_read(state: State, key: str, digests: set[str]) -> list[str]:
     group = state.index.group("selfplay", key)
-    if not unavailable or group is None:
+    if not digests or group is None:
         return []
     names = []
     for _, _, name in group.queue:
         if not name.startswith(group.pipeline_id_prefix):
             continue
         inputs = state.work[name].spec.inputs
-        if any(source.digest in unavailable for source in inputs):
+        if any(source.digest in digests for source in inputs):
             names.append(name)
     return names

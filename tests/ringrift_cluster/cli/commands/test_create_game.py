@@ -55,6 +55,23 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         create("hex3", "--openspiel", "othello", code=EXIT_REFUSED)
         assert settings() == created
 
+        voter.commit_commands(RaiseFeatureLevel(5))
+        assert not json.loads(create("hex3", *HEX, "--json"))["created"]
+        create("newer", *HEX)
+        create("fixed", *HEX, "growth=off")
+        upgraded = settings()
+        assert upgraded["config/hex3"] == created["config/hex3"]
+        assert [client.config(name).network is not None for name in ("hex3", "newer")] == [False, True]
+        assert upgraded["config/fixed"].network != upgraded["config/newer"].network
+        assert upgraded["config/newer"].training.window_growth_percent > 0
+        for stage in upgraded["config/newer"].stages.values():
+            template = upgraded[f"template/{stage.template}"]
+            assert set(stage.params) <= templates.used_parameter_names(template)
+            assert created[f"template/{stage.template}"].defaults.items() <= template.defaults.items()
+        initial_stages = (upgraded[f"config/{name}"].initial for name in ("hex3", "newer"))
+        defaults = upgraded["template/openspiel-initial"].defaults
+        assert [(defaults | stage.params)["architecture"] for stage in initial_stages] == ["1", "2"]
+
 
 def test_the_warnings_about_a_game_are_shown_as_text_and_as_json(tmp_path: Path) -> None:
     voter = FakeVoter("a", tmp_path)

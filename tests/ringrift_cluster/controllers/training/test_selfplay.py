@@ -106,6 +106,18 @@ def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
     ]
 
 
+def test_pending_items_follow_the_champion_while_running_and_user_items_stay() -> None:
+    cluster = promoted()
+    cluster.apply_steps(*(join_node(name, incarnation=2, feature_level=5) for name in "ab"), RaiseFeatureLevel(5))
+    assert models_of_the_stock(cluster) == [NEW, NEW]
+    cluster.apply_steps(place_work(cluster.state)[0], add_work("mine", inputs=(Input("model", NEW),)))
+    cluster.apply_steps(RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
+    assert sorted(models_of_the_stock(cluster)) == sorted([NEW, OLD])
+    assert cluster.state.work["mine"].status == "pending"
+    assert sum(item.status == "cancelled" for item in cluster.state.work.values()) == 1
+    assert queue_selfplay(cluster.state) == []
+
+
 def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
     cluster.apply_steps(*(add_work(f"theirs{n}", depends_on=("never",)) for n in range(5)))
