@@ -39,7 +39,7 @@ class TrainedModel:
         else:
             network = PortableNetwork(path)
             self.game = network.game
-        self.evaluate = Evaluator(self.game, network, foresight=not self.game.openspiel)
+        self.evaluate: Evaluator[Any] = Evaluator(self.game, network, foresight=not self.game.openspiel)
         self._generator = None if seed is None else np.random.default_rng(seed)
 
     def search(self, state: State, simulations: int) -> Improved:

@@ -204,11 +204,12 @@ def validate(network: ResidualNet, window: Window) -> dict[str, str]:
             sums += torch.stack(losses(network, *chunk)).cpu() * len(chunk[0])
     metrics = {}
     for number, (name, loss) in enumerate(zip(("policy", "value"), (sums / rows).tolist(), strict=True), start=1):
-        baseline = window.training[number].mean(0).clamp(min=1e-6).log()
+        training_targets, validation_targets = window.training[1:][number - 1], window.validation[1:][number - 1]
+        baseline = training_targets.mean(0).clamp(min=1e-6).log()
         if name == "policy" and len(window.validation) > 3:
             baseline = -(window.validation[3] != NO_ACTION).sum(1, keepdim=True).log()  # Uniform over legal actions.
         metrics[f"validation_{name}_loss"] = f"{loss:.4f}"
-        metrics[f"constant_{name}_loss"] = f"{float(-(window.validation[number] * baseline).sum(1).mean()):.4f}"
+        metrics[f"constant_{name}_loss"] = f"{float(-(validation_targets * baseline).sum(1).mean()):.4f}"
     return metrics
 
 
@@ -219,7 +220,7 @@ def condition(network: ResidualNet, window: Window) -> dict[str, str]:
     with torch.inference_mode():
         logits, _ = network(observation)
         log_policy = _compute_log_policy(
-            logits, *(choices[:EXAMINED].to(window.device) for choices in window.training[3:])
+            logits, *(choices[:EXAMINED].to(window.device) for choices in window.training[1:][2:])
         )
         entropy = float(-(log_policy.exp() * log_policy).sum(1).mean())
         dead = int(net.dead_units(network, observation).sum())

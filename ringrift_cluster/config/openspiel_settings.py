@@ -109,7 +109,7 @@ def choose_default_hyperparameters(
             # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
             groups_per_job=max(_count_games(facts, 16_000, max_games=256) // _count_games_per_group(facts), 50),
         )
-    games_per_job = _count_games(facts, 8_000, max_games=512)
+    games_per_job = _count_games(facts, 6_500, max_games=512)
     group = _count_games_per_group(facts)
     groups_per_job = max(_count_games(facts, 5_000, max_games=200) // group, 4)
     return replace(
@@ -117,7 +117,8 @@ def choose_default_hyperparameters(
         games_per_job=games_per_job,
         simulations=8,
         games_between=2 * games_per_job,
-        window_games=4 * games_per_job,
+        # The first generations improve so fast that older games would hold them back.
+        window_games=2 * games_per_job,
         # On a CPU, training on a position costs as much as playing it, and new games teach more than repeated ones.
         steps=1000 * facts.plies * CPU_SAMPLES_PERCENT // 100 // 64 + 1,
         batch_size=64,

@@ -143,7 +143,7 @@ class LineGame(Game[Any], Protocol):
         """The lines that win the game, as int64 [lines, cells per line] indices into the flattened observation."""
         ...
 
-    def lines(self, state: S) -> tuple[Array, Array]:
+    def lines(self, state: Any) -> tuple[Array, Array]:
         """Measure how complete the lines through each action's target cell are.
 
         Returns two float arrays [batch, actions]: one for the player to move and one for the opponents. Lines that can
