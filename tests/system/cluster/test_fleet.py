@@ -132,6 +132,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         made.stop()
 
 
+@pytest.mark.long("test-fleet-lifecycle")
 def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     # Ctrl-C while c is being installed.
     with (operator.node("c") / "lock").open("w") as held:
@@ -192,7 +193,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
 @pytest.mark.parametrize(
     "names",
     [
-        pytest.param(("gpu-1",), id="follower"),
+        pytest.param(("gpu-1",), id="follower", marks=pytest.mark.long("test-fleet-lifecycle")),
         pytest.param(("a", "b", "c", "gpu-1"), id="all", marks=pytest.mark.long("test-upgrade")),
     ],
 )
