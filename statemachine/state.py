@@ -287,11 +287,10 @@ class State:
     def refresh_branch_settings(self, branch: Branch) -> None:
         """Recompute a branch's settings, which exist only while the branch is running."""
         name, parent = f"config/{branch.branch}", branch.spec.parent
-        self._group_cache = {}
         if branch.status is not BranchStatus.RUNNING:
-            self._keyed.pop(name, None)
-            self.paused_configs.discard(branch.branch)
+            self.remove_branch_settings(branch.branch)
             return
+        self._group_cache = {}
         text = self.settings[f"config/{parent}"].value
         try:
             config = branch_settings.build_branch_config(parent, text, branch.spec.changes)
@@ -301,6 +300,11 @@ class State:
             size = branch.growth.larger
             config = branch_settings.build_growth_attempt_config(config, size.channels, size.blocks)
         self._keyed[name] = self._apply_pause(branch.branch, parent, config)
+
+    def remove_branch_settings(self, key: str) -> None:
+        self._keyed.pop(f"config/{key}", None)
+        self.paused_configs.discard(key)
+        self._group_cache = {}
 
     def remove_setting(self, name: str) -> None:
         del self._keyed[name]

@@ -231,8 +231,10 @@ class Txn:
 
     def _refresh_branch_settings(self, key: str, old: Branch | None, row: Branch | None) -> bool:
         self.state.index.updaters["branches"](key, old, row)
-        # Only finished branches are deleted, and they have no settings.
-        if row is not None:
+        if row is None:
+            # A running growth attempt is deleted with its config.
+            self.state.remove_branch_settings(key)
+        else:
             self.state.refresh_branch_settings(row)
         return False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
@@ -15,6 +16,7 @@ from statemachine.errors import Code, Rejected
 from statemachine.models.registry import list_deletable_models
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings import Retention
+from tests.support.deletions import confirm_deletion, list_rows_that_mention
 from tests.support.growth import ATTEMPT, KEY, LOSES, NETWORK, WINS, GrowingFleet
 from tests.support.state_machine import change_setting, digest_of
 
@@ -49,6 +51,21 @@ def test_an_attempt_starts_only_for_the_state_that_the_leader_saw():
     assert find_refusal(fleet, start) == Code.CONFLICT
     assert find_refusal(fleet, replace(start, branch="tiny.grow2")) is None
     assert not plan_config_deletion(fleet.state, collect_config_rows(fleet.state, KEY), stop=True, at_ms=0).obstacles
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_deleting_a_config_removes_the_settings_of_its_running_attempt(is_paused):
+    fleet = GrowingFleet()
+    fleet.apply(start_attempt(fleet))
+    if is_paused:
+        fleet.apply(PauseConfig(KEY))
+    assert ATTEMPT in fleet.state.configs()
+
+    assert find_refusal(fleet, confirm_deletion(fleet.state, f"config/{KEY}", stop=True)) is None
+    assert not fleet.state.configs()
+    assert not fleet.state.paused_configs
+    fleet.run_round()
+    assert not list_rows_that_mention(fleet.state, KEY)
 
 
 def test_a_switch_needs_an_undisputed_win_of_a_running_attempt():
