@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.engines import openspiel_rules, python_games
+from executors.text.plurals import format_count
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.configs import parse_assignments
 from ringrift_cluster.cli.commands.settings import By
@@ -255,7 +256,10 @@ def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Ite
         f"{game.config} {'is created' if game.created else 'already exists'}: {game.title}, {game.openspiel}, "
         f"{game.players} players, {game.actions:,} actions"
     )
-    yield f"network: {game.channels} channels, {game.blocks} blocks; self-play: {game.simulations} simulations per move"
+    yield (
+        f"network: {format_count(game.channels, 'channel')}, {format_count(game.blocks, 'block')}; "
+        f"self-play: {format_count(game.simulations, 'simulation')} per move"
+    )
     if game.module is not None:
         yield from game_module.format_module_summary(game.module)
     if change is not None:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from executors.text.plurals import format_count
 from ringrift_cluster.config.network_sizes import count_weights, enlarge_network
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
@@ -139,7 +140,7 @@ def _explain_missing_stall(state: State, champion: Model, network: Network, tota
     candidate_count = _count_unsuccessful_candidates(state, champion)
     if candidate_count >= required_count:
         return ""
-    return f"starts after {required_count} candidates without a promotion; {candidate_count} so far"
+    return f"starts after {format_count(required_count, 'candidate')} without a promotion; {candidate_count} so far"
 
 
 def _explain_backoff(state: State, key: str, network: Network, totals: Totals) -> str:
