@@ -65,4 +65,6 @@ def describe_attempt_outlook(state: State, attempt: Branch) -> str:
             f"{parent} has switched to this network: {attempt.reason}. To undo the switch, run "
             f"`ringrift-node branch rollback {parent} {name}`."
         )
-    return f"The attempt has ended: {attempt.reason}. `ringrift-node configs show {parent}` shows when the next starts."
+    return (
+        f"The attempt has ended: {attempt.reason}. `ringrift-node configs show {parent}` shows whether another follows."
+    )
