@@ -109,8 +109,8 @@ def choose_default_hyperparameters(
             # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
             groups_per_job=max(_count_games(facts, 16_000, max_games=256) // _count_games_per_group(facts), 50),
         )
-    # Each generation also pays for starting torch and for its matches, so smaller generations would waste time.
-    games_per_job = _count_games(facts, 11_000, max_games=512)
+    # Larger generations spend less time on starting torch and on matches, but gave a weaker player after five minutes.
+    games_per_job = _count_games(facts, 6_500, max_games=512)
     group = _count_games_per_group(facts)
     groups_per_job = max(_count_games(facts, 5_000, max_games=200) // group, 4)
     return replace(
