@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import tempfile
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.nn.compiled import onnxruntime  # type: ignore[attr-defined]  # Imported without telemetry.
 from executors.workloads.nn.exported import Exported
 
 #: Number of positions that determine the range of each layer, and number of further positions that check the result.
@@ -43,15 +45,15 @@ def _compute_policy(logits: Array, legal: Array) -> Array:
 def _quantize_residual_blocks(graph: bytes, observations: Array) -> bytes:
     # Only training pays for importing these packages.
     import onnx
-    from onnxruntime import quantization
 
+    quantization = importlib.import_module(f"{onnxruntime.__name__}.quantization")
     model = onnx.load_from_string(graph)
     names = [node.name for node in model.graph.node]
     block_indexes = [index for index, name in enumerate(names) if name.startswith("/blocks/")]
     if not block_indexes:
         return b""
 
-    class Reader(quantization.CalibrationDataReader):  # type: ignore[misc]
+    class Reader:
         batches = iter([{"observation": observations.astype(np.float32)}])
 
         def get_next(self) -> dict[str, Array] | None:

@@ -173,7 +173,9 @@ def _list_items_of_former_champions(state: State, key: str, champion: str) -> li
     if not state.cluster.supports(CURRENT_CHAMPION_SELFPLAY) or availability.is_artifact_unavailable(state, champion):
         return []
     models = filter_models_read_by_unfinished_work(state, key, lambda state, digest: digest in state.models)
-    return _list_pending_pipeline_items_that_read(state, key, models - {champion})
+    names = _list_pending_pipeline_items_that_read(state, key, models - {champion})
+    # An item that waits for a retry may have a checkpoint, and its failures must keep counting.
+    return [name for name in names if not state.work[name].grants]
 
 
 def _list_pending_pipeline_items_that_read(state: State, key: str, digests: set[str]) -> list[str]:

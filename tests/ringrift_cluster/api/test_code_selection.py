@@ -93,7 +93,8 @@ def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimJ
     inputs = {source.name: Path("/job/inputs", source.name) for source in work.inputs}
     paths = templates.JobPaths(Path("/job"), OWN_PYTHON, inputs, lists)
     job = next(iter(replica.machine.state.jobs.values()))
-    return templates.render_job_command(replace(template, defaults=defaults), work, job, paths, {})
+    tree = "/code" if template.project else template.tree  # A node unpacks a project's code before it renders.
+    return templates.render_job_command(replace(template, defaults=defaults, tree=tree), work, job, paths, {})
 
 
 def is_allowed(guarded: Services, command: Command, scope: Scope = Scope.SUBMIT) -> bool:
