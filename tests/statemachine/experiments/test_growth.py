@@ -13,6 +13,7 @@ from statemachine.commands.matches import VoidNodeMatches
 from statemachine.deletion.config_rows import collect_config_rows
 from statemachine.deletion.configs import plan_config_deletion
 from statemachine.errors import Code, Rejected
+from statemachine.evaluation.elo import get_config_match_results
 from statemachine.models.registry import list_deletable_models
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings import Retention
@@ -66,6 +67,16 @@ def test_deleting_a_config_removes_the_settings_of_its_running_attempt(is_paused
     assert not fleet.state.paused_configs
     fleet.run_round()
     assert not list_rows_that_mention(fleet.state, KEY)
+
+
+def test_games_at_equal_time_are_not_rated():
+    fleet = GrowingFleet()
+    fleet.run_until_attempt_ends()
+    played = [(row.a, row.b) for row in fleet.state.index.standings[KEY].values()]
+    rated = [(row.a, row.b) for row in get_config_match_results(fleet.state, KEY).standings]
+    assert any("equal-time" in a + b for a, b in played)
+    assert rated
+    assert not any("equal-time" in a + b for a, b in rated)
 
 
 def test_a_switch_needs_an_undisputed_win_of_a_running_attempt():
