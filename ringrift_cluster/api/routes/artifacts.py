@@ -258,9 +258,6 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
         call.status = 202
         return Received(size, True)
     node = services.replica.status().node_id
-    # The node registers its copy under its own identity, regardless of who uploaded the artifact.
-    call.caller = ANONYMOUS
-    caller_authorization.set("")
     named_model = AddModel(digest, size, query.config, node, query.name)
     if _is_registered_artifact(services, digest) and not query.kind:
         command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
@@ -273,6 +270,10 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     else:
         kind = query.kind or "file"
         command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
+    # The node registers its copy under its own identity, but a follower's token is not enough to add a model.
+    if not (command.required_scope is Scope.ADMIN and call.caller.scope is Scope.ADMIN):
+        call.caller = ANONYMOUS
+        caller_authorization.set("")
     outcome = await commit_command(call, command)
     is_new = not isinstance(command, AddHolder) and bool(outcome.result)
     return Stored(digest, size, is_new, outcome.index)

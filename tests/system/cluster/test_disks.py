@@ -105,7 +105,8 @@ def test_a_voter_whose_disk_fills_up_while_it_writes_keeps_what_it_acknowledged(
     assert add(voter, "kept")
     fill(voter.folder / "filler")
     wait_until(lambda: trouble(errno.ENOSPC) in voter.log or "event=disk_full" in voter.log, "the voter to notice")
-    assert str(voter.folder) in CliRunner().invoke(app, ["status", "--api", voter.url]).output
+    status_command = ["status", "--api", voter.url]
+    wait_until(lambda: str(voter.folder) in CliRunner().invoke(app, status_command).output, "the alert about the disk")
     (voter.folder / "filler").unlink()
     wait_until(lambda: is_ready(voter) and add(voter, "later"), "the voter to take commands again")
     assert has(voter, "kept", "later")
