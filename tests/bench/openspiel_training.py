@@ -11,7 +11,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import resource
+import re
 import runpy
 import subprocess
 import sys
@@ -34,16 +34,21 @@ ROOT = Path(__file__).resolve().parents[2]
 WINDOW_POSITIONS, ROUNDS, STEPS, SIMULATIONS = 200_000, 3, 100, 8
 
 
+def read_memory_mib(field: str) -> float:
+    """Return VmRSS or its peak VmHWM. Unlike the peak of `getrusage`, this one does not include the parent's."""
+    return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 1024
+
+
 def measure_training(shard: Path, config: str, rules: str, *, counts_operators: bool) -> dict[str, float]:
     """Load a window and count the operators of a network with 8 blocks, with the workloads on the import path."""
     game, device = games.load(config, rules), net.prepare(1, "cpu")
     paths = [shard] * (WINDOW_POSITIONS // len(shards.read_for(shard, game)))
     Window.load(game, paths[:1], 0.05, device)  # The first call also finds the symmetries.
-    start_kib, start_s = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
+    start_mib, start_s = read_memory_mib("VmRSS"), time.process_time()
     window = Window.load(game, paths, 0.05, device, 2)
     figures = {
         "CPU seconds to load the window": time.process_time() - start_s,
-        "MiB to load the window": (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - start_kib) / 1024,
+        "MiB to load the window": read_memory_mib("VmHWM") - start_mib,
     }
     if counts_operators:
         options = {"architecture": 2} if hasattr(modelfile, "LATEST_ARCHITECTURE") else {}
