@@ -76,6 +76,11 @@ class FileOracle:
 
     def observe_termination(self, machine: Machine) -> None:
         state = self._world.state
+        entry = state.machines().get(machine.name)
+        # After a restore, the alert about an unknown machine leaves its files to the administrator, because the
+        # cluster cannot list them. `fleet terminate` then records the machine without a type.
+        if machine.name not in state.peers and entry and entry.rented and not entry.rented.type:
+            return
         others = [other for other in self._world.machines.values() if other is not machine]
         for digest in machine.disk.files:
             is_listed_elsewhere = digest in state.artifacts and {*state.artifacts[digest].holders} - {machine.name}
