@@ -63,10 +63,11 @@ class Inputs:
         return shards.read_for(shard, games.load(self.config, self.openspiel))
 
 
-def create_inputs(directory: Path, config: str, openspiel: str = "") -> Inputs:
+def create_inputs(directory: Path, config: str, openspiel: str = "", architecture: int = 1) -> Inputs:
     inputs = Inputs(directory, config, openspiel)
     lines = "off" if openspiel else "on"
-    inputs.run_on_cpu("init", directory / "init", ["--channels=8", "--blocks=2", f"--lines={lines}"])
+    network_options = ["--channels=8", "--blocks=2", f"--lines={lines}", f"--architecture={architecture}"]
+    inputs.run_on_cpu("init", directory / "init", network_options)
     inputs.run_on_cpu("selfplay", directory / "games", ["--engine=random", "--games=20"])
     inputs.run_on_cpu("training", inputs.training_dir, inputs.training_options)
     torch.set_flush_denormal(False)  # Training has changed this setting for the whole thread.

@@ -79,6 +79,16 @@ def test_an_untrained_network_plays_in_half_precision_on_each_card(comparison: C
 
 
 @LONG
+def test_the_second_architecture_trains_as_on_the_cpu_and_plays(runner: CudaRunner, tmp_path: Path) -> None:
+    inputs = create_inputs(tmp_path / "inputs", "board", "hex(num_rows=3,num_cols=4)", architecture=2)
+    comparison = Comparison(runner, inputs, tmp_path)
+    comparison.compare_training()
+    # The CPU plays the int8 graph, so the games cannot be compared.
+    options = [f"--model={inputs.model}", "--games=8", "--simulations=2", "--processes=2"]
+    assert comparison.run_on_gpu("selfplay", tmp_path / "selfplay", options)["counts"]["games"] == 8
+
+
+@LONG
 def test_a_program_that_is_started_by_hand_finds_the_gpu(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES")
     for name, value in simulate_cuda_machine(tmp_path / "gpu", L4).items():
