@@ -1,0 +1,43 @@
+// Readable names for the work items and jobs that the pipeline creates. An ID that a user chose is shown as it is.
+
+import { h } from "./dom.js";
+import { capitalize, shortenDigests } from "./text.js";
+
+const repetition = (number) => (Number(number) % 1000 ? `, run ${(Number(number) % 1000) + 1}` : "");
+const batch = (number) => `, batch ${Number(number) + 1}`;
+
+/** The forms of generated IDs, each with a function that names the item. The first group of a form is the config. */
+const ID_FORMS = [
+  [/^selfplay-(.+)-(\d+)$/, (number) => `Self-play ${number}`],
+  [/^initial-(.+)-(\d+)$/, (number) => `First model${repetition(number)}`],
+  [/^training-(.+)-(g\d+)-(\d+)(?:-(.+))?$/, (model, number, step) => `${capitalize(step ?? "training")} ${model}${repetition(number)}`],
+  [/^gauntlet-(.+)-(g\d+)-[0-9a-f]{8}-[0-9a-f]{8}-t\d+-(\d+)$/, (model, number) => `Gating ${model}${batch(number)}`],
+  [/^watch-(.+)-(g\d+)-[0-9a-f]{8}-[0-9a-f]{8}-(\d+)$/, (model, number) => `Regression test ${model}${batch(number)}`],
+  [/^rating-(.+?)-[0-9a-f]{12}-[0-9a-f]{12}-.+$/, () => "Rating match"],
+  [/^rating-(.+?)-[0-9a-f]{12}-(.+)-\d+-\d+$/, (baseline) => `Rating match against ${baseline}`],
+];
+
+/** Return {name, config} for the ID of a work item, such as "Training g4". `config` is empty if the ID names none. */
+export function describeWork(workId) {
+  for (const [pattern, formatName] of ID_FORMS) {
+    const [, config, ...parts] = pattern.exec(workId) ?? [];
+    if (config) return { name: formatName(...parts), config };
+  }
+  return { name: shortenDigests(workId), config: "" };
+}
+
+/** Return {name, config} for the ID of a job, such as "Training g4, attempt 2". */
+export function describeJob(jobId) {
+  const [, workId = jobId, attempt = 1, rank] = /^(.+)\.(\d+)(?:\.r(\d+))?$/s.exec(jobId) ?? [];
+  const { name, config } = describeWork(workId);
+  return { name: `${name}${attempt > 1 ? `, attempt ${attempt}` : ""}${rank ? `, rank ${rank}` : ""}`, config };
+}
+
+/** Join a name and its config, for places that do not show the config separately. */
+export const fullName = ({ name, config }) => (config ? `${name} (${config})` : name);
+
+const namedLink = (viewName, id, description, withConfig) =>
+  h("a", { href: `#${viewName}/${encodeURIComponent(id)}`, title: id }, withConfig ? fullName(description) : description.name);
+
+export const jobLink = (jobId, { withConfig = false } = {}) => namedLink("job", jobId, describeJob(jobId), withConfig);
+export const workLink = (workId, { withConfig = false } = {}) => namedLink("work", workId, describeWork(workId), withConfig);
