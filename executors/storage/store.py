@@ -32,6 +32,7 @@ from weakref import WeakValueDictionary
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.file_copies import link_or_copy
+from executors.storage.paced_writes import PacedFile, write_back_in_steps
 from executors.threads import run_in_thread_pool
 
 P = ParamSpec("P")
@@ -79,7 +80,7 @@ class HashingFileWriter:
         self.size_bytes = 0
         self._max_bytes = max_bytes
         self._hash = hashlib.sha256()
-        self._file = path.open("a+b", buffering=0)
+        self._file = PacedFile(path, "a+b")
         # A task that is cancelled while a thread creates this object never receives it, and so cannot close it.
         weakref.finalize(self, self._file.close)
 
@@ -90,6 +91,7 @@ class HashingFileWriter:
             self._file.seek(0)
             self._hash = hashlib.file_digest(self._file, "sha256")
             self.size_bytes = size_bytes
+        self._file.seek(size_bytes)
 
     def write(self, data: bytes | bytearray) -> None:
         """Append bytes. Raises FileTooLarge and OSError."""
@@ -232,6 +234,7 @@ class BlobStore:
             if not self._keep_file_if_already_stored(digest):
                 partial = self.partial / f"adopt-{digest}-{os.getpid()}-{time.monotonic_ns()}"
                 link_or_copy(source, partial)
+                write_back_in_steps(partial)
                 self.add_verified_file(partial, digest)
         return digest, size
 
@@ -279,12 +282,25 @@ class BlobStore:
 
         Return False, and keep the file, if it was stored or pinned again since `begin_delete`.
         """
-        with self._namespace_lock:
+        with self._lock_for_deletion(digest):
             if digest not in self._deleting or self._pins[digest] > 0:
                 return False
             self._deleting.discard(digest)
             self._delete_file_and_metadata(digest)
             return True
+
+    @contextmanager
+    def _lock_for_deletion(self, digest: str) -> Iterator[None]:
+        """Hold the namespace lock, and keep the file open until the lock is free again.
+
+        Freeing the blocks of a large file can take seconds, and happens when the file is closed. Event loops wait for
+        the lock when they pin a file.
+        """
+        with contextlib.ExitStack() as open_files:
+            with contextlib.suppress(OSError):
+                open_files.enter_context(self.path_for_digest(digest).open("rb", buffering=0))
+            with self._namespace_lock:
+                yield
 
     def _delete_file_and_metadata(self, digest: str) -> None:
         path = self.path_for_digest(digest)
@@ -370,7 +386,7 @@ class BlobStore:
         """
         deleted, now = [], time.time()
         for digest in unreferenced:
-            with self._namespace_lock:
+            with self._lock_for_deletion(digest):
                 if self._is_file_old_and_unpinned(self.path_for_digest(digest), min_age_s):
                     self._delete_file_and_metadata(digest)
                     deleted.append(digest)

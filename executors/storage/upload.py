@@ -18,6 +18,7 @@ from msgspec import Struct
 from executors.storage.download import write_stream_chunks
 from executors.storage.durable_files import sha256_of
 from executors.storage.fetch import ArtifactDownloader
+from executors.storage.paced_writes import open_paced
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.errors import UNDECODABLE
@@ -192,7 +193,7 @@ class UploadReceiver:
                 raise FileTooLarge(f"the upload exceeds its declared size of {size_bytes} bytes")
             file.write(data)
 
-        file = await self._blobs.run_in_thread(path.open, "ab")
+        file = await self._blobs.run_in_thread(open_paced, path, "ab")
         try:
             await write_stream_chunks(body, write, self._blobs.run_in_thread)
         finally:
