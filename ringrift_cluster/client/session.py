@@ -131,8 +131,8 @@ class Session:
         self._rng = rng or random.Random()
         self.new_id = new_id
         self.leader_url: str | None = None
-        #: Whether writes are sent directly to the leader. A leader address that this client was not configured with may
-        #: be unreachable, and any node can forward writes.
+        #: Whether requests for the leader are sent directly to it. A leader address that this client was not configured
+        #: with may be unreachable, and any node can forward such requests.
         self._is_direct = False
         #: Raft log index of this session's last write. Later reads reflect at least this index.
         self.written = 0
@@ -165,7 +165,7 @@ class Session:
         return _decode_response(response, kind)
 
     def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
-        """Send a read request that only the leader can serve."""
+        """Send a read request that the leader serves. Other nodes relay it, unless they run an earlier release."""
         yield from self._find_leader()
         return _decode_response((yield from self.send_request("GET", path, at_leader=True)), kind)
 
@@ -204,8 +204,10 @@ class Session:
         self.waits_since = self.waits_since or start_time
         pauses = _BACKOFF.retry_delays()
         ambiguous_problem: ProblemDocument | None = None
+        node_problem: ProblemDocument | None = None
+        unreachable_leaders: set[str] = set()
         while True:
-            node_url = self._choose_node_url(at_leader or (write and self._is_direct))
+            node_url = self._choose_node_url((at_leader or write) and self._is_direct)
             send = Send(
                 method,
                 node_url + path,
@@ -221,13 +223,23 @@ class Session:
             is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
             if (isinstance(response, RequestFailure) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
+            is_unreachable_hint = (
+                isinstance(response, RequestFailure) and not response.sent and node_url not in self._addresses
+            )
+            if is_unreachable_hint:
+                unreachable_leaders.add(node_url)
+            elif isinstance(response, HttpReply):
+                node_problem = problem
             is_unsent_stream_request = opens and isinstance(response, RequestFailure) and not response.sent
-            should_retry = is_transient and (retry or is_unsent_stream_request)
+            should_retry = is_transient and (retry or is_unsent_stream_request or is_unreachable_hint)
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _parse_retry_after_seconds(response))
             if not should_retry or self._clock() + wait_s > start_time + self._get_retry_time_limit_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
-                raise Unreachable(problem) if isinstance(response, RequestFailure) else build_client_error(problem)
+                if node_problem is not None and (is_unreachable_hint or isinstance(response, HttpReply)):
+                    # The error of a node that responded says more than the failure to reach the leader that it named.
+                    raise build_client_error(_mention_unreachable_leader(node_problem, unreachable_leaders))
+                raise Unreachable(problem)
             yield Wait(wait_s)
 
     def open(self, path: str, params: Mapping[str, str], body: bytes | None = None) -> Flow[None]:
@@ -395,6 +407,18 @@ def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:
         return 0.0
     text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
+
+
+def _mention_unreachable_leader(problem: ProblemDocument, unreachable_urls: set[str]) -> ProblemDocument:
+    """Add the remedy if a node could not pass a request to a leader that this client cannot reach either."""
+    leader = problem.leader
+    if problem.code != "no_leader" or leader is None or leader.address not in unreachable_urls:
+        return problem
+    remedy = (
+        f"the leader {leader.node_id} cannot be reached from this machine at {leader.address}; "
+        f"if {leader.node_id} is running, forward a port to it and connect to that port"
+    )
+    return replace(problem, detail=f"{problem.detail}; {remedy}")
 
 
 def _parse_leader_address_from_error(body: bytes) -> str | None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 
 from fastapi import APIRouter
 from starlette.responses import Response
 
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.leader_relay import serve_on_leader
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_commands
@@ -78,14 +81,15 @@ async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]
 async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
     """Get the actions that the autoscaler would take now.
 
-    Send this request to the leader, which makes the autoscaling decisions. It also works while autoscaling is disabled
-    or in dry-run mode.
+    The leader makes the autoscaling decisions, and other nodes relay the request to it. The request also works while
+    autoscaling is disabled or in dry-run mode.
     """
+    return await serve_on_leader(call, partial(_describe_latest_scaling_decision, call), Recommendations)
+
+
+async def _describe_latest_scaling_decision(call: RequestContext) -> Recommendations:
     decision = call.services.scaling()
     if decision is None:
-        status = call.services.replica.status()
-        if status.leader_id and status.leader_id != status.node_id:
-            raise NoLeader(f"only the leader makes autoscaling decisions; send the request to {status.leader_id}")
         raise NoLeader("no autoscaling decision yet; the leader makes the first one a few seconds after its election")
     spent = decision.spent
     return build_struct_from_attributes(

@@ -1,10 +1,11 @@
-"""Routes for Raft membership. Any node can list the voters; the leader adds or removes one voter at a time."""
+"""Routes for Raft membership. The leader adds or removes one voter at a time; other nodes relay such requests."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Mapping
+from functools import partial
 from typing import Annotated, TypeVar
 
 import httpx
@@ -14,6 +15,7 @@ from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.leader_relay import serve_on_leader
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
@@ -32,8 +34,6 @@ from ringrift_cluster.protocol.voters import (
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import (
     NEVER_MS,
-    NoLeader,
-    Replica,
     ReplicaStatus,
     VoterConfiguration,
     VoterState,
@@ -101,7 +101,11 @@ async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged
     up. For an existing voter that has moved, this request updates its addresses. Retries with the same request ID take
     effect only once.
     """
-    replica = _require_leader(call)
+    return await serve_on_leader(call, partial(_add_voter_as_leader, call, body), VotersChanged, body)
+
+
+async def _add_voter_as_leader(call: RequestContext, body: VoterChange) -> VotersChanged:
+    replica = call.services.replica
     peer = (await replica.read(lambda state: state.peers.get(body.node_id))).value
     if peer is None:
         raise Problem(Code.NOT_FOUND, f"no node {body.node_id!r} is known; start it as a follower first")
@@ -122,7 +126,11 @@ async def remove_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChan
     If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
     moved aside.
     """
-    replica = _require_leader(call)
+    return await serve_on_leader(call, partial(_remove_voter_as_leader, call, body), VotersChanged, body)
+
+
+async def _remove_voter_as_leader(call: RequestContext, body: VoterChange) -> VotersChanged:
+    replica = call.services.replica
     await record_audit_event(call, "voters.remove", body.node_id)
     return _build_voter_change_response(await replica.remove_voter(body.node_id, request=_get_request_id(call, body)))
 
@@ -147,14 +155,6 @@ async def start_raft_learner(call: CurrentCall, body: Body[LearnFor]) -> Learner
 
 def _get_request_id(call: RequestContext, body: VoterChange) -> str:
     return body.request_id or call.header(REQUEST_ID)
-
-
-def _require_leader(call: RequestContext) -> Replica:
-    """Return this node's replica if it is the leader. Otherwise raise NoLeader, which refers clients to the leader."""
-    replica = call.services.replica
-    if replica.status().role != "leader":
-        raise NoLeader("only the leader can add or remove voters")
-    return replica
 
 
 def _build_voter_change_response(configuration: VoterConfiguration) -> VotersChanged:

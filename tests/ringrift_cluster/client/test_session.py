@@ -133,11 +133,33 @@ def test_a_write_finds_the_leader_once_and_goes_there() -> None:
     assert play.targets == ["GET a:8770/election/leader", "POST b:8770/work/add", "POST b:8770/work/add"]
 
 
-def test_leader_only_reads_are_sent_to_the_leader() -> None:
-    found = {"rent": [], "end": {}, "nodes": 1, "coming": 0, "waiting": 0, "because": "none waits"}
-    play = Play().given("a:8770", ok(LEADER)).given("b:8770", ok(found))
+@pytest.mark.parametrize(
+    ("addresses", "relays", "hosts"), [("a:8770,b:8770", True, "b"), ("a:8770", True, "a"), ("a:8770", False, "ab")]
+)
+def test_leader_only_reads_go_to_an_unlisted_leader_only_if_the_node_does_not_relay(
+    addresses: str, relays: bool, hosts: str
+) -> None:
+    found = ok({"rent": [], "end": {}, "nodes": 1, "coming": 0, "waiting": 0, "because": "none waits"})
+    refusal = problem(503, "no_leader", leader="http://b:8770")
+    play = Play(addresses).given("a:8770", ok(LEADER), found if relays else refusal).given("b:8770", found)
     assert play.run(Operations.scaling(play)).because == "none waits"
-    assert play.targets == ["GET a:8770/election/leader", "GET b:8770/autoscale/recommendations"]
+    assert play.targets[1:] == [f"GET {host}:8770/autoscale/recommendations" for host in hosts]
+
+
+@pytest.mark.parametrize("retry_s", [0.07, 0.3, 15.0])
+def test_the_error_of_a_node_that_does_not_relay_names_the_unreachable_leader(retry_s: float) -> None:
+    play = Play("a:8770", retry_s=retry_s)
+    play.given("a:8770", ok(LEADER), problem(503, "no_leader", leader="http://b:8770"))
+    with pytest.raises(Unavailable, match=r"because no_leader.* l .*http://b:8770"):
+        play.run(Operations.remove_voter(play, "c"))
+
+
+def test_a_request_without_retries_passes_over_a_hinted_leader_that_it_never_reached() -> None:
+    play = Play("a:8770").given("a:8770", ok(LEADER), problem(503, "no_leader", leader="http://b:8770"))
+    play.given("a:8770", ok({"leader_id": "c"}))
+    with pytest.raises(Unavailable):
+        play.run(Operations.transfer_leadership(play))
+    assert play.run(Operations.transfer_leadership(play)).leader_id == "c"
 
 
 def test_a_hint_in_a_problem_leads_to_the_new_leader() -> None:
