@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from executors.storage.file_copies import remove_tree
+from executors.storage.packed_tree import open_archive_stream
 from executors.storage.tar_extraction import (
     ExtractionRules,
     TreeArchiveError,
@@ -71,7 +72,7 @@ def pack_checkpoint_directory(
         raise BadCheckpoint(f"the checkpoint has {size_bytes} bytes, but the limit is {MAX_BYTES}")
     if not members:
         return False
-    with tarfile.open(fileobj=file, mode="w|", format=tarfile.PAX_FORMAT, pax_headers={"comment": comment}) as tar:
+    with open_archive_stream(file, comment=comment) as tar:
         for member in (*folders, *members):
             if member.isreg():
                 with (directory / member.name).open("rb") as source:

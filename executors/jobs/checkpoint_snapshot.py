@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from executors.jobs import checkpoint_archive
 from executors.jobs.checkpoint_archive import BadCheckpoint
+from executors.storage.paced_writes import open_scratch_file
 
 #: Name of the snapshot archive in the job directory.
 SNAPSHOT = "checkpoint-snapshot.tar"
@@ -56,7 +57,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str, exact: bool = True) -
         _raise_if_save_in_progress(directory)
         _raise_if_directory_changed(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
-        with target.open("wb") as file:
+        with open_scratch_file(target) as file:
             checkpoint_archive.pack_checkpoint_directory(directory, file, comment=work, exact=exact)
             size_bytes = file.tell()
         _raise_if_directory_changed(directory, before)

@@ -9,7 +9,6 @@ A job receives the directory that was built with its input NAME as `{tree_NAME}`
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING
 from executors.jobs.project_build import BuildFailed, get_python_environment_dir, run_build_commands
 from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled, copy_tree
+from executors.storage.paced_writes import copy_scratch_file
 
 if TYPE_CHECKING:
     from statemachine.settings.projects import ProjectVersion
@@ -35,7 +35,7 @@ def prepare_model_build(folder: Path, version: ProjectVersion, version_tree: Pat
         raise FileNotFoundError(f"the built version {version_tree} was deleted") from error
     # Unlike a link, a copy protects the stored model from the build, and is newer than any target of `make`.
     if not directory_archive.copy_or_unpack_directory(model, folder / "model"):
-        shutil.copyfile(model, folder / "model")
+        copy_scratch_file(model, folder / "model")
 
 
 def run_model_build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str, str]) -> None:

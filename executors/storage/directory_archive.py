@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import IO
 
 from executors.storage import packed_tree
+from executors.storage.paced_writes import copy_scratch_file_with_metadata
 from executors.storage.tar_extraction import create_extraction_directory, extract_members, set_modification_times
 
 _MARKER = "ringrift-directory-1"
 _TYPE_OFFSET = 156
-_BUFFER_BYTES = 1024 * 1024
 #: The difference between the modification times of consecutive entries of an archive that keeps their order.
 _TIME_STEP_S = 0.01
 
@@ -53,10 +53,7 @@ def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False) -> None:
     """
     names = sorted(_walk_relative_paths(directory))
     times_s = _number_modification_times(directory, names) if keep_order else {}
-    marker = {"comment": _MARKER}
-    with tarfile.open(
-        fileobj=file, mode="w|", format=tarfile.PAX_FORMAT, pax_headers=marker, bufsize=_BUFFER_BYTES
-    ) as tar:
+    with packed_tree.open_archive_stream(file, comment=_MARKER) as tar:
         for name in names:
             if (directory / name).is_dir() and not (directory / name).is_symlink():
                 member = tarfile.TarInfo(name)
@@ -100,7 +97,7 @@ def unpack(archive: Path, directory: Path) -> None:
 def copy_or_unpack_directory(source: Path, target: Path) -> bool:
     """Create `target` from a directory or its archive. Return False, and do nothing, if `source` is another file."""
     if source.is_dir():
-        shutil.copytree(source, target, symlinks=True)
+        shutil.copytree(source, target, symlinks=True, copy_function=copy_scratch_file_with_metadata)
     elif is_directory_archive(source):
         unpack(source, target)
     else:

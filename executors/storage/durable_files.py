@@ -1,4 +1,7 @@
-"""Crash-safe file operations: atomic replacement, and syncing of files and directories."""
+"""Crash-safe file operations: atomic replacement, and syncing of files and directories.
+
+This file is also sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
+"""
 
 from __future__ import annotations
 

@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from executors.storage.paced_writes import copy_scratch_file, copy_scratch_file_with_metadata
+
 #: The header at the start of every SQLite database.
 SQLITE_HEADER = b"SQLite format 3\0"
 
@@ -50,7 +52,9 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
         ]
 
     try:
-        shutil.copytree(tree, target, symlinks=True, ignore=select_ignored_names)
+        shutil.copytree(
+            tree, target, symlinks=True, ignore=select_ignored_names, copy_function=copy_scratch_file_with_metadata
+        )
     except shutil.Error as error:
         # shutil.Error holds a long list of (source, target, reason) tuples. Report only the first reason.
         raise OSError(f"cannot copy {tree}: {error.args[0][0][2]}") from error
@@ -86,7 +90,7 @@ def link_or_copy(source: Path, target: Path) -> None:
 
 def _copy_file_atomically(source: Path, target: Path) -> None:
     temporary = target.with_name(target.name + ".partial")
-    shutil.copyfile(source, temporary)
+    copy_scratch_file(source, temporary)
     temporary.replace(target)
 
 

@@ -3,6 +3,9 @@
 A sync of the log waits for the writes that the disk already has in its queue. One sync of a gigabyte can therefore
 stall the log for longer than an election timeout.
 
+Files that must be durable are always paced. Scratch files, such as unpacked inputs, are paced only on a voter, where
+the kernel would otherwise write them back all at once. On other machines, jobs do not wait for the disk.
+
 This file is also sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
 
@@ -12,6 +15,7 @@ import contextlib
 import errno
 import io
 import os
+import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,6 +30,9 @@ STEP_BYTES = 8 * 1024 * 1024
 _WRITE_AND_WAIT = 7
 #: The errors with which a sandbox or a file system rejects `sync_file_range`.
 _UNSUPPORTED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP})
+_COPY_BYTES = 1024 * 1024
+
+_is_pacing_scratch_files = False
 
 
 class PacedFile(io.FileIO):
@@ -57,6 +64,32 @@ class PacedFile(io.FileIO):
 def open_paced(file: Path | int, mode: str = "wb") -> io.BufferedWriter:
     """Open a path or a descriptor as a buffered `PacedFile`. Raises OSError."""
     return io.BufferedWriter(PacedFile(file, mode))
+
+
+def start_pacing_scratch_files() -> None:
+    """Pace the scratch files of this process from now on, because it keeps a Raft log."""
+    global _is_pacing_scratch_files
+    _is_pacing_scratch_files = True
+
+
+def open_scratch_file(file: Path | int) -> io.BufferedWriter:
+    """Open a path or a descriptor for writing a file that need not survive a crash. Raises OSError."""
+    return open_paced(file) if _is_pacing_scratch_files else io.BufferedWriter(io.FileIO(file, "wb"))
+
+
+def copy_scratch_file(source: Path | str, target: Path | str) -> None:
+    """Copy the contents of a file to a scratch file. Raises OSError."""
+    if not _is_pacing_scratch_files or Path(source).stat().st_size <= STEP_BYTES:
+        shutil.copyfile(source, target)
+        return
+    with Path(source).open("rb") as content, open_paced(Path(target)) as copy:
+        shutil.copyfileobj(content, copy, _COPY_BYTES)
+
+
+def copy_scratch_file_with_metadata(source: str, target: str) -> None:
+    """Copy a file with its mode and times, as the `copy_function` of `shutil.copytree`. Raises OSError."""
+    copy_scratch_file(source, target)
+    shutil.copystat(source, target)
 
 
 def write_back_in_steps(path: Path) -> None:

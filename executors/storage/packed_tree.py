@@ -24,6 +24,21 @@ from executors.storage.tar_extraction import (
 #: dated before 1980.
 FIXED_MTIME_S = 946_684_800
 EXTRACTION_RULES = ExtractionRules(allow_directories=True, restore_executable_bit=True)
+#: A tar stream copies its buffer at each write, so a much larger buffer costs more time than its fewer writes save.
+_STREAM_BUFFER_BYTES = 128 * 1024
+
+
+def open_archive_stream(file: IO[bytes], *, comment: str) -> tarfile.TarFile:
+    """Start an uncompressed archive in a file that only needs a `write` method."""
+    tar = tarfile.open(  # noqa: SIM115 - the caller closes it
+        fileobj=file,
+        mode="w|",
+        format=tarfile.PAX_FORMAT,
+        pax_headers={"comment": comment},
+        bufsize=_STREAM_BUFFER_BYTES,
+    )
+    tar.copybufsize = _STREAM_BUFFER_BYTES  # type: ignore[attr-defined]
+    return tar
 
 
 def pack_source_tree(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:

@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from executors.storage.file_copies import remove_tree
+from executors.storage.paced_writes import open_scratch_file
 
 _CHUNK_BYTES = 1024 * 1024
 #: Number of the newest entries whose change times are put in order. Each can take one tick of the kernel's clock.
@@ -103,7 +104,7 @@ def _extract_regular_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target:
     mode = 0o666
     if rules.restore_executable_bit:
         mode = 0o755 if member.mode & 0o100 else 0o644
-    with content, os.fdopen(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+    with content, open_scratch_file(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)) as file:
         shutil.copyfileobj(content, file, _CHUNK_BYTES)
 
 

@@ -5,10 +5,11 @@ A node normally fetches the files that it needs. A node that cannot accept conne
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 
 import httpx
@@ -25,10 +26,16 @@ from statemachine.errors import UNDECODABLE
 
 #: The number of bytes per request, which is the most that must be resent if a proxied connection breaks.
 CHUNK_BYTES = 8 * 1024 * 1024
+#: The number of bytes of a request that are in memory at a time.
+READ_BYTES = 1024 * 1024
 #: An upload fails after this many consecutive responses without progress.
 MAX_STALLED_ATTEMPTS = 4
 #: A partial file that has not grown for this long no longer counts towards the limit on concurrent uploads.
 ABANDONED_S = 120.0
+#: A sender stops waiting for its target's own download if that has not grown for this long.
+STALLED_FETCH_S = 10.0
+#: The interval at which a sender asks whether its target's own download has ended.
+FETCH_POLL_S = 0.25
 
 
 class UploadFailed(BlobError):  # noqa: N818
@@ -40,6 +47,7 @@ class UploadProgress(Struct, frozen=True):
 
     received_bytes: int
     stored: bool
+    fetched_bytes: int = 0
 
 
 class Uploader:
@@ -48,15 +56,16 @@ class Uploader:
     def __init__(self, transfers: ArtifactDownloader) -> None:
         self._transfers = transfers
 
-    async def send(self, path: Path, copy: PlannedCopy, *, staged: bool = False) -> None:
+    async def send(self, path: Path, copy: PlannedCopy, *, staged: bool = False, wait_for_fetch: bool = True) -> None:
         """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
-        `staged` means that the cluster will list the file only later. Raises UploadFailed and OSError.
+        `staged` means that the cluster will list the file only later. With `wait_for_fetch`, the upload pauses while
+        the target's own download of the file is ahead. Raises UploadFailed and OSError.
         """
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         backoff = self._transfers.backoff
         try:
-            await self._send_chunks(path, url, copy, "?staged=true" if staged else "")
+            await self._send_chunks(path, url, copy, "?staged=true" if staged else "", wait_for_fetch)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             backoff.record_failure(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
@@ -65,25 +74,36 @@ class Uploader:
             raise
         backoff.record_success(copy.target)
 
-    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy, query: str) -> None:
-        http = self._transfers.http
-        progress = self._decode_upload_progress(await http.get(f"{url}/upload"), url)
+    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy, query: str, wait_for_fetch: bool) -> None:
+        progress = await self._read_progress(url)
         stalled_attempts = 0
         while not progress.stored:
-            if progress.received_bytes > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
-                raise UploadFailed(
-                    f"upload of {copy.digest} to {copy.target} stalled at byte {progress.received_bytes}"
-                )
-            data = await self._read_chunk(path, progress.received_bytes)
-            await self._transfers.limiter.wait_for_bandwidth(len(data))
-            offset, previous = progress.received_bytes, progress
-            byte_range = f"{offset}-{offset + len(data) - 1}" if data else "*"
-            headers = {"Content-Range": f"bytes {byte_range}/{copy.size_bytes}"}
-            response = await http.put(url + query, content=data, headers=headers)
+            offset = progress.received_bytes
+            if wait_for_fetch and progress.fetched_bytes > offset:
+                await asyncio.sleep(FETCH_POLL_S)  # The target does not announce the end of its download.
+                progress = await self._read_progress(url)
+                continue
+            if offset > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
+                raise UploadFailed(f"upload of {copy.digest} to {copy.target} stalled at byte {offset}")
+            response = await self._put_chunk(path, url + query, offset, copy.size_bytes)
             if response.status_code == httpx.codes.CONFLICT:
-                response = await http.get(f"{url}/upload")
-            progress = self._decode_upload_progress(response, url)
-            stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= previous.received_bytes else 0
+                progress = await self._read_progress(url)
+            else:
+                progress = self._decode_upload_progress(response, url)
+            stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= offset else 0
+
+    async def _read_progress(self, url: str) -> UploadProgress:
+        return self._decode_upload_progress(await self._transfers.http.get(f"{url}/upload"), url)
+
+    async def _put_chunk(self, path: Path, url: str, offset: int, size_bytes: int) -> httpx.Response:
+        end = min(offset + CHUNK_BYTES, size_bytes)
+        await self._transfers.limiter.wait_for_bandwidth(end - offset)
+        byte_range = f"{offset}-{end - 1}" if end > offset else "*"
+        headers = {"Content-Range": f"bytes {byte_range}/{size_bytes}", "Content-Length": str(end - offset)}
+        # httpx keeps each request in a reference cycle, so a body of bytes would stay in memory until a full garbage
+        # collection.
+        async with contextlib.aclosing(self._read_range(path, offset, end)) as body:
+            return await self._transfers.http.put(url, content=body, headers=headers)
 
     def _decode_upload_progress(self, response: httpx.Response, url: str) -> UploadProgress:
         if response.status_code not in (200, 201, 202):
@@ -98,13 +118,18 @@ class Uploader:
         except UNDECODABLE as error:
             raise UploadFailed(f"{url} returned HTTP {response.status_code} with an invalid body: {error}") from error
 
-    async def _read_chunk(self, path: Path, start: int) -> bytes:
-        def read() -> bytes:
+    async def _read_range(self, path: Path, start: int, end: int) -> AsyncGenerator[bytes, None]:
+        def read(offset: int) -> bytes:
             with path.open("rb") as file:
-                file.seek(start)
-                return file.read(CHUNK_BYTES)
+                file.seek(offset)
+                return file.read(min(READ_BYTES, end - offset))
 
-        return await self._transfers.blobs.run_in_thread(read)
+        while start < end:
+            data = await self._transfers.blobs.run_in_thread(read, start)
+            if not data:
+                raise UploadFailed(f"{path} is truncated: it ends before byte {start}")
+            start += len(data)
+            yield data
 
 
 def _extract_error_detail(response: httpx.Response) -> str:
@@ -143,6 +168,17 @@ class UploadReceiver:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
         path = self._get_partial_upload_path(digest, sender)
         return path.stat().st_size if path.exists() else 0
+
+    def count_fetched_bytes(self, digest: str) -> int:
+        """Return the progress of this node's own download of a file, or 0 unless it is advancing. Blocks."""
+        lock = self._blobs.fetching.get(digest)
+        if lock is None or not lock.locked():
+            return 0
+        try:
+            status = (self._blobs.partial / f"fetch-{digest}").stat()
+        except FileNotFoundError:
+            return 0
+        return status.st_size if time.time() - status.st_mtime < STALLED_FETCH_S else 0
 
     def check_quota(self, size_bytes: int) -> None:
         """Raise QuotaExceeded if another `size_bytes` would not fit within the store's quota."""

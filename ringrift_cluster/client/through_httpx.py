@@ -25,6 +25,11 @@ def _build_request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: f
     )
 
 
+def _break_reference_cycle(response: httpx.Response) -> None:
+    """Let a closed response be freed without the cycle collector, because it keeps the body of its request."""
+    response.stream = httpx.ByteStream(b"")
+
+
 class Response:
     """An HTTP response whose body has not been read yet."""
 
@@ -44,6 +49,7 @@ class Response:
 
     def close(self) -> None:
         self._response.close()
+        _break_reference_cycle(self._response)
 
 
 class CustomTransportSender:
@@ -83,6 +89,7 @@ class AsyncResponse:
 
     async def close(self) -> None:
         await self._response.aclose()
+        _break_reference_cycle(self._response)
 
 
 class AsyncRequestSender:

@@ -23,6 +23,7 @@ import httpx
 from executors.agent.artifacts.object_store import StoreMisconfigured, validate_bucket_config
 from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
+from executors.storage import paced_writes
 from ringrift_cluster.api.context import InterNodeConnections, NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
@@ -234,6 +235,7 @@ class Node:
     async def _open_replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:
         replica: RaftReplica | FollowerReplica
         if self.role is NodeRole.VOTER:
+            paced_writes.start_pacing_scratch_files()
             replica = self._start_voter()
         else:
             replica = await self._start_follower(http)

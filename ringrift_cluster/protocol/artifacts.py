@@ -141,8 +141,10 @@ class Stored(Struct, frozen=True):
     index: int
 
 
-class Received(Struct, frozen=True):
+class Received(Struct, frozen=True, omit_defaults=True):
     """The progress of a chunked upload. `stored` is true once the file is complete and verified."""
 
     received_bytes: int
     stored: bool
+    #: The number of bytes that the node has fetched, if it is downloading the file itself.
+    fetched_bytes: int = 0

@@ -2,48 +2,20 @@
 
 from __future__ import annotations
 
-import io
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
+from executors.storage.paced_writes import open_paced
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, SnapshotHeader, read_snapshot_stream, write
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
-
-#: Number of bytes written between two syncs.
-SYNC_INTERVAL_BYTES = 8 << 20
-
-
-class _PeriodicallySyncingWriter(io.BufferedWriter):
-    """A writer that syncs every `SYNC_INTERVAL_BYTES`, because one large sync would delay the Raft log on the same
-    disk.
-    """
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(io.FileIO(path, "wb"))
-        self._unsynced = 0
-
-    def write(self, data: ReadableBuffer) -> int:
-        written = super().write(data)
-        self._unsynced += written
-        if self._unsynced >= SYNC_INTERVAL_BYTES:
-            self.sync()
-        return written
-
-    def sync(self) -> None:
-        self.flush()
-        sync_descriptor(self.fileno())
-        self._unsynced = 0
 
 
 def write_snapshot(path: Path, frozen: FrozenState, header: SnapshotHeader) -> None:
     """Write and sync a snapshot under a temporary name. Call `rename_snapshot` afterwards. Raises OSError."""
-    with _PeriodicallySyncingWriter(path) as out:
+    with open_paced(path) as out:
         write(frozen, header, out)
-        out.sync()
+        out.flush()
+        sync_descriptor(out.fileno())
 
 
 def rename_snapshot(temporary: Path, final: Path) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sha256_of, sync_descriptor
+from executors.storage.paced_writes import write_back_in_steps
 from ringrift_cluster.raft import pysyncobj_guard, snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged, LogDiverged
 from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnapshot, SnapshotPart
@@ -116,6 +117,7 @@ def verify_and_load_snapshot(file: SnapshotFile) -> tuple[SnapshotHeader, StateM
         if file.path.stat().st_size != file.size_bytes or sha256_of(file.path) != file.sha256:
             return None
         snapshot = load_voter_snapshot(file.path)
+        write_back_in_steps(file.path)
         with file.path.open("rb") as stored:
             sync_descriptor(stored.fileno())
     except JournalDamaged:

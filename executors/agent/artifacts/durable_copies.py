@@ -39,7 +39,8 @@ async def upload_to_durable_node(
         for target in targets:
             copy = PlannedCopy(digest, size_bytes, "", target.peer, target.address, sources=())
             try:
-                await Uploader(store.transfers).send(path, copy, staged=staged)
+                # This machine can disappear at any time, and the target's own download may have a low bandwidth limit.
+                await Uploader(store.transfers).send(path, copy, staged=staged, wait_for_fetch=False)
             except UploadFailed as error:
                 errors.append(str(error))
             else:

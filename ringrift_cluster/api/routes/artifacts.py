@@ -214,12 +214,17 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
 
     To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
     """
-    services = call.services
-    if services.files.blobs.path(validate_digest(digest)) is not None:
-        return Received(0, True)
-    return Received(
-        await asyncio.to_thread(services.files.uploads.count_received_bytes, digest, _get_uploader_name(call)), False
-    )
+    files = call.services.files
+    validate_digest(digest)
+
+    def read_progress() -> Received:
+        # A download ends with a rename, so look for it before looking for the stored file.
+        fetched_bytes = files.uploads.count_fetched_bytes(digest)
+        if files.blobs.path(digest) is not None:
+            return Received(0, True)
+        return Received(files.uploads.count_received_bytes(digest, _get_uploader_name(call)), False, fetched_bytes)
+
+    return await asyncio.to_thread(read_progress)
 
 
 @router.put(
@@ -331,7 +336,9 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
         raise Problem("too_large", str(error)) from None
     except WrongDigest as error:
         raise Problem("digest_mismatch", str(error)) from None
-    return None if stored else Received(received, False)
+    if stored:
+        return None
+    return Received(received, False, await asyncio.to_thread(uploads.count_fetched_bytes, digest))
 
 
 def _parse_content_range(call: RequestContext) -> tuple[int, int] | None:

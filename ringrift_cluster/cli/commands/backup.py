@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
+from executors.storage.paced_writes import open_paced
 from executors.storage.store import BlobStore
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands import backup_files
@@ -161,7 +162,7 @@ def _is_same_file_as_stderr(stream: BinaryIO) -> bool:
 def _create_private_file(path: Path) -> Iterator[BinaryIO]:
     """Create a file that only its owner can read, like a data directory, and flush it to disk at the end."""
     path.unlink(missing_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
+    with open_paced(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)) as out:
         yield out
         out.flush()
         sync_descriptor(out.fileno())

@@ -7,7 +7,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from executors.storage.paced_writes import open_paced
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
+from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.controllers.training.state import find_model_to_continue_training
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine import queries
@@ -90,7 +92,9 @@ def download_artifacts_into_archive(
     included, missing = [], []
     for file in files:
         try:
-            client.download(file.digest, scratch)
+            # A backup often runs on a voter, and writes to the disk of its Raft log.
+            with open_paced(scratch) as download:
+                client.run(stream_artifact(client.session, file.digest, download))
         except (NotFound, Refused, Unavailable) as error:
             missing.append(replace(file, error=str(error)))
         else:

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
+from executors.storage import paced_writes
 from executors.storage.disk_errors import DiskError
-from ringrift_cluster.raft import snapshot_store, snapshots
+from ringrift_cluster.raft import snapshots
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchSnapshotPart, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.options import RaftLimits
@@ -367,11 +368,10 @@ class TestWhatATurnDoesNotWaitFor:
         synced: list[int] = []
         sync = os.fsync
         monkeypatch.setattr(os, "fsync", lambda fd: (synced.append(os.fstat(fd).st_size), sync(fd))[1])
-        monkeypatch.setattr(snapshot_store, "SYNC_INTERVAL_BYTES", 100)
+        monkeypatch.setattr(paced_writes, "STEP_BYTES", 100)
         _, file = source(tmp_path)
         portions = [size for size in synced if size <= file.size_bytes]
-        assert len(portions) == 3
-        assert file.size_bytes in portions
+        assert portions == [*range(100, file.size_bytes + 1, 100), file.size_bytes]
 
     def test_a_fetched_file_is_synced_by_the_thread_that_verifies_it(self, tmp_path, monkeypatch):
         other, file = source(tmp_path / "a")
