@@ -7,6 +7,9 @@ import { store } from "./polling.js";
 import { shortenDigests } from "./text.js";
 import { configNames, definitionList, tabLinks } from "./widgets.js";
 
+// The API requires a reason for these actions. The command line has the same default.
+const DEFAULT_REASON = "requested by an operator";
+
 /**
  * The actions, keyed by their URL segment. `isAllowed` checks the statuses of the runs, and `describe` explains the
  * effect.
@@ -43,7 +46,7 @@ export async function branchActionDialog(address, actionForm) {
   return {
     title: `${label}: ${name}`,
     body: isAllowed(statuses)
-      ? [h("p", null, describe(name, parent)), action === "take-over" && evidenceWarning(branch), actionForm(label, (reason) => post(`branches/${action}`, { parent, name, reason }), { danger })]
+      ? [h("p", null, describe(name, parent)), action === "take-over" && evidenceWarning(branch), actionForm(label, (reason) => post(`branches/${action}`, { parent, name, reason }), { danger, defaultReason: DEFAULT_REASON })]
       : h("p", null, `This action is not available. Status of ${name}: ${statuses.join(", ")}.`),
   };
 }

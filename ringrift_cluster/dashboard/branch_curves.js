@@ -2,7 +2,8 @@
 // parent had used when the branch started, so equal positions on the x-axis mean equal machine time.
 
 import { h } from "./dom.js";
-import { chart, chartWithLegend, machineHoursAxis } from "./chart.js";
+import { machineHoursAxis } from "./axes.js";
+import { chart, chartWithLegend } from "./chart.js";
 import { branchAddress, machineHoursUnit } from "./branch_groups.js";
 import { championHistory, describeRatedPeriod, isRollback } from "./champions.js";
 import { store } from "./polling.js";

@@ -1,7 +1,10 @@
 // SVG charts: line charts with confidence bands, sparklines, and bars for SPRT progress and Elo intervals.
 
 import { h, svg } from "./dom.js";
-import { formatCompact, formatEloDifference, formatTime, formatTimeTick, number, signed } from "./text.js";
+import { TIME_AXIS, valueTicks } from "./axes.js";
+import { formatEloDifference, number, signed } from "./text.js";
+
+export { GAMES_AXIS, STEP_AXIS } from "./axes.js";
 
 const scale = (from, to, low, high) => (value) => low + ((value - from) / (to - from || 1)) * (high - low);
 
@@ -31,58 +34,9 @@ export function sparkline(allValues, label) {
     svg("path", { d: line, class: "line" }));
 }
 
-/** Return about `maxTicks` round values between `low` and `high`. */
-function ticks(low, high, maxTicks) {
-  const minStep = (high - low) / maxTicks || 1;
-  const power = 10 ** Math.floor(Math.log10(minStep));
-  const step = [1, 2, 5, 10].map((n) => n * power).find((n) => n >= minStep);
-  const values = [];
-  for (let value = Math.ceil(low / step) * step; value <= high + step / 1000; value += step) values.push(Number(value.toPrecision(12)));
-  return values;
-}
-
-/** Return several round values for the y-axis. A logarithmic axis prefers 1, 2 and 5 times a power of ten. */
-function valueTicks(low, high, maxTicks, log) {
-  if (log && high / low > 10) {
-    const [first, last] = [Math.floor(Math.log10(low)), Math.ceil(Math.log10(high))];
-    const inRange = (factors) => Array.from({ length: last - first + 1 }, (_, n) => factors.map((factor) => Number(`${factor}e${first + n}`))).flat().filter((value) => value >= low && value <= high);
-    const values = inRange([1, 2, 5]).length > maxTicks + 3 ? inRange([1]) : inRange([1, 2, 5]);
-    return values.filter((_, index) => index % Math.ceil(values.length / (maxTicks + 3)) === 0);
-  }
-  const values = ticks(low, high, maxTicks);
-  return values.length < 3 ? ticks(low, high, Math.max(1.6 * maxTicks, 5)) : values;
-}
-
-const MINUTE_MS = 60_000;
-const TICK_INTERVALS_MS = [1, 5, 15, 60, 180, 360, 720, 1440, 2880, 10_080, 40_320, 120_960].map((minutes) => minutes * MINUTE_MS);
-
-/** Return [timestamp, label] ticks for a time axis, aligned to the hours and days of the browser's time zone. */
-export function timeTicks(from, to, maxTicks) {
-  const step = TICK_INTERVALS_MS.find((interval) => (to - from) / interval <= maxTicks) ?? (to - from) / maxTicks;
-  const zoneOffsetMs = new Date(to).getTimezoneOffset() * MINUTE_MS;
-  const result = [];
-  for (let timeMs = Math.ceil((from - zoneOffsetMs) / step) * step + zoneOffsetMs; timeMs <= to; timeMs += step) result.push([timeMs, formatTimeTick(timeMs, step)]);
-  return result;
-}
-
-/**
- * The x-axis types. `describe` formats a value, `ticks` returns the ticks in a range, and `end` labels the end of the
- * axis.
- */
-const TIME_AXIS = { describe: formatTime, ticks: timeTicks, end: "now" };
-export const STEP_AXIS = {
-  describe: (step) => `step ${number(step)}`,
-  ticks: (from, to, maxTicks) => ticks(from, to, maxTicks).filter(Number.isInteger).map((step) => [step, formatCompact(step)]),
-  end: "steps",
-};
-export const GAMES_AXIS = { ...STEP_AXIS, describe: (games) => `after ${number(games)} games`, end: "games" };
-export const machineHoursAxis = (unit) => ({
-  describe: (hours) => `after ${Number(hours.toPrecision(3))} ${unit}`,
-  ticks: (from, to, maxTicks) => ticks(from, to, maxTicks).map((hours) => [hours, String(hours)]),
-  end: unit,
-});
-
 const MAX_STEPS = 1000;
+/** The room for the labels of the y-axis, which grows for long labels. */
+const MIN_LEFT = 56;
 
 /**
  * Return the points in the visible range. To bound the drawing time, each pixel column of a line keeps only its last
@@ -137,8 +91,8 @@ const shape = (kind, left, top, r, properties) =>
 const lineClass = (kind) => `c${kind % SHAPES.length} dash${Math.floor(kind / SHAPES.length) % 3}`;
 
 /** Draw the marker of a line for use in a legend. */
-const legendMarker = (kind) => svg("svg", { class: `key wide ${lineClass(kind)}`, viewBox: "-16 -6 32 12", "aria-hidden": "true" },
-  svg("path", { class: "series", d: "M-16 0H16" }), shape(kind, 0, 0, 4, { class: "mark" }));
+export const legendMarker = (kind, dashed = false) => svg("svg", { class: `key wide ${lineClass(kind)}${dashed ? " dashed" : ""}`, viewBox: "-16 -6 32 12", "aria-hidden": "true" },
+  svg("path", { class: "series", d: "M-16 0H16" }), shape(kind, 0, 0, 4, { class: dashed ? "mark hollow" : "mark" }));
 
 /**
  * Return a vertical position for each label that is close to its preferred position and does not overlap other labels.
@@ -165,26 +119,31 @@ function pointAt(line, xValue) {
  * Draw a line chart. The values under the pointer or the keyboard cursor are shown below the chart.
  *
  * A line has a `name`, a current value `now`, a `note`, a style index `kind`, and `points` of the form {x, y, error,
- * low, high, mark, hollow, ringed, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`. A
+ * low, high, mark, hollow, ringed, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`;
+ * an infinite bound is open, and is drawn to the edge of the chart with an arrowhead. A `dashed` line is dashed. A
  * point with `gap` is not connected to the previous point. A `pointsOnly` line has no connecting segments, and the
  * `raw` points of a smoothed line are drawn faintly behind it. A `stepped` line can end early, at `until`. `guides`
- * lists horizontal lines as [value, label]. With `log`, the y-axis is logarithmic and omits values that are not positive.
+ * lists horizontal lines as [value, label]. `formatTick` labels the y-axis; with null, the labels are the exact values.
+ * With `log`, the y-axis is logarithmic and omits values that are not positive.
  */
-export function chart(lines, { label, from, to, width, height = 300, low, high, unit = "", inlineLegend = false, format = number, empty = "", xAxis = TIME_AXIS, guides = [], log = false }) {
-  const [left, top, bottom] = [56, 18, 24];
+export function chart(lines, { label, from, to, width, height = 300, low, high, unit = "", inlineLegend = false, format = number, formatTick = format, empty = "", xAxis = TIME_AXIS, guides = [], log = false }) {
+  const [top, bottom] = [18, 24];
   const right = width - (inlineLegend ? 210 : 10);
-  const x = scale(from, to, left, right);
-  const drawablePoints = (points, stepped) => visiblePoints(log ? points.filter((point) => point.y > 0) : points, x, from, to, stepped);
+  const drawablePoints = (points, stepped) => visiblePoints(log ? points.filter((point) => point.y > 0) : points, scale(from, to, MIN_LEFT, right), from, to, stepped);
   const visibleLines = lines.map((line) => ({ ...line, points: line.until < from ? [] : drawablePoints(line.points, line.stepped), raw: line.raw ? drawablePoints(line.raw) : [] }));
   const allPoints = visibleLines.flatMap((line) => line.points);
   const bound = (point, sign) => (sign > 0 ? point.high : point.low) ?? point.y + sign * (point.error ?? 0);
   const [toAxis, fromAxis] = log ? [Math.log10, (position) => 10 ** position] : [Number, Number];
-  const positions = [...visibleLines.flatMap((line) => [...line.points, ...line.raw]).flatMap((point) => [bound(point, -1), bound(point, 1)]), ...guides.map(([value]) => value)].map(toAxis);
+  const positions = [...visibleLines.flatMap((line) => [...line.points, ...line.raw]).flatMap((point) => [bound(point, -1), point.y, bound(point, 1)]), ...guides.map(([value]) => value)].map(toAxis).filter(Number.isFinite);
   const minValue = low ?? positions.reduce((a, b) => Math.min(a, b), Infinity);
   const maxValue = high ?? positions.reduce((a, b) => Math.max(a, b), -Infinity);
-  const padding = (maxValue - minValue) * 0.06 || 1;
+  const isFlat = maxValue - minValue <= Math.abs(maxValue) * 1e-9;
+  const padding = isFlat ? Math.abs(maxValue) * 0.1 || 1 : (maxValue - minValue) * 0.06;
   const [yMin, yMax] = allPoints.length ? [low ?? minValue - padding, high ?? maxValue + padding] : [0, 1];
-  const y = (value) => scale(yMin, yMax, height - bottom, top)(toAxis(value));
+  const y = (value) => (Number.isFinite(value) ? scale(yMin, yMax, height - bottom, top)(toAxis(value)) : value > 0 ? top : height - bottom);
+  const yTicks = allPoints.length ? valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, { log, format: formatTick === number ? null : formatTick }) : [];
+  const left = Math.max(MIN_LEFT, ...yTicks.map(([, text]) => 12 + 7.5 * text.length));
+  const x = scale(from, to, left, right);
   const legendLines = inlineLegend ? visibleLines.filter((line) => !line.pointsOnly) : [];
   const legendTops = inlineLegend ? spreadLabels(legendLines.map((line) => (line.points.length ? y(line.points.at(-1).y) : height - bottom)), 32, height - bottom - 8) : [];
 
@@ -221,9 +180,9 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   return h("figure", { class: "chart" },
     svg("svg", { viewBox: `0 0 ${width} ${height}`, role: inlineLegend ? "group" : "img", "aria-label": label, tabindex: allPoints.length ? 0 : null, onpointermove: allPoints.length ? onPointerMove : null, onpointerleave: hideValues, onkeydown: onKeyDown },
       svg("text", { x: left - 8, y: 10, "text-anchor": "end" }, unit),
-      allPoints.length > 0 && valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, log).filter((value) => format !== number || Number.isInteger(value)).map((value) => [
+      yTicks.map(([value, text]) => [
         svg("line", { class: "grid", x1: left, x2: right, y1: y(value), y2: y(value) }),
-        svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
+        svg("text", { class: "tick", x: left - 8, y: y(value) + 4, "text-anchor": "end" }, text),
       ]),
       allPoints.length > 0 && guides.map(([value, text]) => [
         svg("line", { class: "guide", x1: left, x2: right, y1: y(value), y2: y(value) }),
@@ -238,11 +197,13 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
         const { points, raw, kind = n, stepped, until = to } = line;
         const edge = (sign) => lineVertices(points, (point) => bound(point, sign), x, y, stepped, until);
         const marks = points.filter((point) => point.mark !== false);
-        return points.length > 0 && svg("g", { class: lineClass(kind) },
+        return points.length > 0 && svg("g", { class: `${lineClass(kind)}${line.dashed ? " dashed" : ""}` },
           raw.length > 0 && svg("path", { class: "series raw", d: toPathData(lineVertices(raw, (point) => point.y, x, y)) }),
-          points.some((point) => bound(point, 1) > point.y) && (points.length > 1 || stepped
+          points.some((point) => bound(point, 1) > bound(point, -1)) && (points.length > 1 || stepped
             ? svg("path", { class: "band", d: `${toPathData([...edge(1), ...edge(-1).reverse()])}Z` })
             : svg("line", { class: "interval", x1: x(points[0].x), x2: x(points[0].x), y1: y(bound(points[0], -1)), y2: y(bound(points[0], 1)) })),
+          [-1, 1].map((sign) => points.filter((point) => !Number.isFinite(bound(point, sign))).map((point) =>
+            svg("path", { class: "open-end", d: `M${x(point.x) - 4} ${y(bound(point, sign)) + 5 * sign}l4 ${-5 * sign}l4 ${5 * sign}` }))),
           !line.pointsOnly && svg("path", { class: "series", d: toPathData(lineVertices(points, (point) => point.y, x, y, stepped, until)) }),
           marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })),
           points.filter((point) => point.ringed).map((point) => svg("circle", { class: "ring", cx: x(point.x), cy: y(point.y), r: 7 })));
@@ -255,8 +216,8 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
     readout);
 }
 
-export const legendList = (lines) => h("ul", { class: "key-list" }, lines.filter((line) => !line.pointsOnly).map(({ kind, href, name, now, note }) => h("li", null,
-  legendMarker(kind), h(href ? "a" : "span", { href }, h("strong", null, name)), ` ${now ?? ""} `, h("span", { class: "dim" }, note))));
+export const legendList = (lines) => h("ul", { class: "key-list" }, lines.filter((line) => !line.pointsOnly).map(({ kind, dashed, href, name, now, note }) => h("li", null,
+  legendMarker(kind, dashed), h(href ? "a" : "span", { href }, h("strong", null, name)), ` ${now ?? ""} `, h("span", { class: "dim" }, note))));
 
 /** Draw a chart with a legend, which is at the ends of the lines, or below the chart on narrow screens. */
 export function chartWithLegend(lines, options) {

@@ -6,14 +6,15 @@ import { transferDialog } from "./cluster.js";
 import { cancelTestDialog } from "./tests.js";
 import { tournamentDialog } from "./tournament.js";
 import { keepDialog, promoteDialog, startTournamentDialog, testDialog } from "./model_actions.js";
-import { dismissDialog, drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
+import { configPauseDialog, dismissDialog, drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
 import { historyDialog } from "./history.js";
 import { decodeName, post, read, token } from "./api.js";
 import { invalidateCaches, store } from "./polling.js";
 
 const REFRESH_MS = 3_000;
 const dialog = document.getElementById("detail");
-let feedback = "";
+/** The outcome of the last action, as {text, isError}. */
+let feedback = null;
 let refreshTimer = 0;
 
 /**
@@ -21,7 +22,7 @@ let refreshTimer = 0;
  */
 function closeDialog() {
   clearTimeout(refreshTimer);
-  feedback = "";
+  feedback = null;
   dialog.close();
   dispatchEvent(new Event("closed"));
 }
@@ -29,19 +30,21 @@ function closeDialog() {
 /**
  * Create a form that submits an action, with optional `fields` and, if the API records one, a reason.
  *
- * `send` receives the reason and the field values. If it returns a URL fragment, the dashboard navigates there.
+ * `label` names the action and its object, such as "Cancel work item". `send` receives the reason and the field values.
+ * If it returns a URL fragment, the dashboard navigates there. The reason is optional, as in the command line;
+ * `defaultReason` replaces an empty one.
  */
-export function actionForm(label, send, { danger = false, fields = [], needsReason = true, isReasonOptional = false } = {}) {
+export function actionForm(label, send, { danger = false, fields = [], needsReason = true, isReasonOptional = true, defaultReason = "" } = {}) {
   async function submit(event) {
     event.preventDefault();
     const form = event.target;
     let nextAddress;
     try {
-      nextAddress = await send(form.elements.reason?.value, Object.fromEntries(new FormData(form)));
-      feedback = `${label} succeeded.`;
+      nextAddress = await send(form.elements.reason?.value || defaultReason, Object.fromEntries(new FormData(form)));
+      feedback = { text: `${label}: done.` };
       form.reset();
     } catch (error) {
-      feedback = `${label} failed: ${error.message}`;
+      feedback = { text: `${label} failed: ${error.message}`, isError: true };
     }
     invalidateCaches();
     dispatchEvent(new Event("poll"));
@@ -51,7 +54,7 @@ export function actionForm(label, send, { danger = false, fields = [], needsReas
   return h("form", { key: label, class: "action-form", onsubmit: submit },
     fields,
     needsReason && h("input", { name: "reason", placeholder: isReasonOptional ? "Reason (optional)" : "Reason", "aria-label": `${label}: reason`, maxlength: 200, required: !isReasonOptional, autocomplete: "off" }),
-    h("button", { class: danger ? "danger" : null }, label));
+    h("button", { class: danger ? "danger" : "primary" }, label));
 }
 
 async function tokenDialog() {
@@ -71,7 +74,7 @@ async function tokenDialog() {
       h("p", null, "The dashboard sends the token to this node with every request, and discards it when you close the tab. Actions that the token does not permit are hidden."),
       h("form", { class: "action-form", onsubmit: submit },
         h("input", { name: "secret", type: "password", "aria-label": "Token", autocomplete: "off", autofocus: true, placeholder: "Token" }),
-        h("button", null, "Use token")),
+        h("button", { class: "primary" }, "Use token")),
       token.get() && h("button", { onclick: () => { token.set(""); invalidateCaches(); closeDialog(); dispatchEvent(new Event("poll")); } }, "Remove token"),
     ],
   };
@@ -84,14 +87,14 @@ async function pauseDialog() {
     title: paused ? "The cluster is paused" : "Pause the cluster",
     body: [
       h("p", null, paused ? `No new jobs are scheduled. Reason: ${pauseReason || "none given"}.` : "While the cluster is paused, no jobs are scheduled and no work items can be claimed. Running jobs continue."),
-      paused ? actionForm("Resume", setPaused(false)) : actionForm("Pause", setPaused(true)),
+      paused ? actionForm("Resume the cluster", setPaused(false)) : actionForm("Pause the cluster", setPaused(true)),
     ],
   };
 }
 
 const DIALOGS = {
   branch: branchActionDialog, "start-branch": startBranchDialog, dismiss: dismissDialog, drain: drainDialog, work: workDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
-  "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, transfer: transferDialog, token: tokenDialog,
+  "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, "pause-config": configPauseDialog, transfer: transferDialog, token: tokenDialog,
 };
 
 /** Show the dialog that the URL selects, or close the dialog if the URL selects none. */
@@ -111,12 +114,12 @@ export async function openDialog() {
   }
   if (address !== location.hash) return;
   render(dialog,
-    h("header", { key: "head" }, h("h2", { id: "detail-title" }, content.title), h("button", { onclick: closeDialog, "aria-label": "Close" }, "×")),
-    h("div", { key: address, class: "body" }, feedback && h("p", { key: "feedback", role: "status", class: "feedback" }, feedback), content.body));
+    h("header", { key: "head" }, h("h2", { id: "detail-title" }, content.title), h("button", { onclick: closeDialog }, "Close")),
+    h("div", { key: address, class: "body" }, feedback && h("p", { key: "feedback", role: "status", class: feedback.isError ? "feedback bad" : "feedback" }, feedback.text), content.body));
   if (!dialog.open) dialog.showModal();
   if (content.live) refreshTimer = setTimeout(() => (document.hidden ? (refreshTimer = setTimeout(openDialog, REFRESH_MS)) : openDialog()), REFRESH_MS);
 }
 
 dialog.addEventListener("cancel", closeDialog);
 dialog.addEventListener("click", (event) => event.target === dialog && closeDialog());
-addEventListener("hashchange", () => { feedback = ""; openDialog(); });
+addEventListener("hashchange", () => { feedback = null; openDialog(); });

@@ -2,15 +2,18 @@
 
 import { h } from "./dom.js";
 import { withParams } from "./address.js";
+import { badge } from "./badges.js";
+import { jobLink, workLink } from "./job_names.js";
 import { ACTIVE_JOBS, readCached, store } from "./polling.js";
 import { formatDuration, join, number, pluralize, shortenDigests } from "./text.js";
-import { ALL, PAGE_SIZE, ago, configNames, filterBar, inputFilter, link, pagedTable, selectFilter, statusLabel, tabLinks } from "./widgets.js";
+import { ALL, PAGE_SIZE, ago, configNames, filterBar, inputFilter, link, pagedTable, selectFilter, tabLinks } from "./widgets.js";
 
 const JOB_STATUSES = [ALL, [ACTIVE_JOBS, "active"], ["failed,lost", "failed or lost"], ["pending", "assigned"], "starting", "running", "succeeded", "failed", "stopped", "lost"];
 const WORK_STATUSES = [ALL, "pending", ["claimed", "starting"], "running", "completed", "failed", "cancelled", "expired"];
 
 /** Render a job's status. The API calls an assigned job "pending", which users would mistake for a queued item. */
-export const jobStatus = (status) => statusLabel(status, status === "pending" ? "assigned" : status);
+export const jobStatus = (status) => badge(status, status === "pending" ? "assigned" : status);
+export const workStatus = (status) => badge(status, status === "claimed" ? "starting" : status);
 
 /** Render a job's progress toward its first target, or return null if the job has no target. */
 export function jobProgress({ job, counts, total }) {
@@ -22,24 +25,24 @@ export function jobProgress({ job, counts, total }) {
 
 const message = (text) => text && h("span", { class: "dim" }, shortenDigests(text));
 const TYPE_AND_CONFIG = [
+  { title: "Config", sort: "config", cell: (row) => h("span", { class: "status" }, row.config) },
   { title: "Type", sort: "work_type", optional: true, cell: (row) => row.work_type },
-  { title: "Config", sort: "config", optional: true, cell: (row) => row.config },
 ];
 const JOB_COLUMNS = [
-  { title: "Job", sort: "job", cell: (row) => [link("job", row.job), message(row.error)] },
+  { title: "Job", sort: "job", cell: (row) => [jobLink(row.job), message(row.error)] },
   { title: "Status", sort: "status", cell: (row) => [jobStatus(row.status), row.status === "running" && jobProgress(row)] },
   ...TYPE_AND_CONFIG,
   { title: "Node", sort: "node", optional: true, cell: (row) => link("node", row.node) },
   { title: "Duration", sort: "duration", numeric: true, optional: true, cell: (row) => (row.duration_ms || row.status === "succeeded" ? formatDuration(row.duration_ms) : "–") },
-  { title: "Assigned", sort: "age", numeric: true, cell: (row) => ago(row.granted_at_ms) },
+  { title: "Assigned", sort: "age", numeric: true, optional: true, cell: (row) => ago(row.granted_at_ms) },
 ];
 const WORK_COLUMNS = [
-  { title: "Work item", sort: "work_id", cell: (row) => [link("work", row.work_id), message(row.reason)] },
-  { title: "Status", sort: "status", cell: (row) => statusLabel(row.status, row.status === "claimed" ? "starting" : row.status) },
+  { title: "Work item", sort: "work_id", cell: (row) => [workLink(row.work_id), message(row.reason)] },
+  { title: "Status", sort: "status", cell: (row) => workStatus(row.status) },
   ...TYPE_AND_CONFIG,
   { title: "Priority", sort: "priority", numeric: true, optional: true, cell: (row) => number(row.priority) },
   { title: "Attempts", sort: "attempts", numeric: true, optional: true, cell: (row) => number(row.attempts) },
-  { title: "Queued", sort: "age", numeric: true, cell: (row) => ago(row.created_at_ms) },
+  { title: "Queued", sort: "age", numeric: true, optional: true, cell: (row) => ago(row.created_at_ms) },
 ];
 
 const readTable = (path) => (_, params) => readCached(withParams(path, { ...params, limit: PAGE_SIZE }), 4, 14);
@@ -50,7 +53,7 @@ function header(viewName, title, { text, work_type: workType, config }) {
 }
 
 const commonFilters = (params, statuses) => [
-  inputFilter("Search", "text", params, { placeholder: "Name or error message" }),
+  inputFilter("Search", "text", params, { placeholder: "ID or error message" }),
   selectFilter("Status", "status", params, statuses),
   selectFilter("Type", "work_type", params, [ALL, ...Object.keys(store.status.work_queue.by_type).sort()]),
   selectFilter("Config", "config", params, [ALL, ...configNames()]),

@@ -1,7 +1,8 @@
 // The view of one node: its idle reason, its jobs over the last 24 hours, its GPUs and its cost.
 
 import { h, svg, table, withInlineCode } from "./dom.js";
-import { sparkline, timeTicks } from "./chart.js";
+import { timeTicks } from "./axes.js";
+import { sparkline } from "./chart.js";
 import { read, recordPath } from "./api.js";
 import { withPeerDefaults } from "./api_defaults.js";
 import { withParams } from "./address.js";

@@ -43,6 +43,9 @@ export const spellNumber = (value) => NUMBER_WORDS[value] ?? number(value);
 
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** Capitalize a message, unless its first word looks like an identifier, such as a node name. */
+export const capitalizeMessage = (text) => (/^[a-z]+ [a-z]/.test(text) ? capitalize(text) : text);
+
 /** Format a list as "a", "a and b" or "a, b and 7 more". */
 export function formatList(names, limit = 4) {
   const parts = names.length > limit ? [...names.slice(0, limit - 1), `${number(names.length - limit + 1)} more`] : names;
@@ -57,11 +60,6 @@ export function formatTime(ms) {
   const day = DATE_FORMAT.format(ms);
   return day === DATE_FORMAT.format(Date.now()) ? TIME_FORMAT.format(ms) : `${day}, ${TIME_FORMAT.format(ms)}`;
 }
-
-/**
- * Format a tick on a time axis: the date at midnight or if ticks are at least a day apart, otherwise the time of day.
- */
-export const formatTimeTick = (ms, step) => (step >= 86_400_000 || TIME_FORMAT.format(ms) === "00:00" ? DATE_FORMAT.format(ms) : TIME_FORMAT.format(ms));
 
 // The server clamps Elo differences to this magnitude, so an interval that reaches it is unbounded on that side.
 export const UNBOUNDED_ELO = 2_000;

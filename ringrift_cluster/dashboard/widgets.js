@@ -20,6 +20,11 @@ export const chartWidth = (columns = 1) => Math.max(Math.floor((Math.min(documen
 /** Render [name, value] pairs as a definition list, omitting pairs without a value. */
 export const definitionList = (rows) => h("dl", null, rows.filter(([, value]) => value).map(([name, value]) => [h("dt", null, name), h("dd", null, value)]));
 
+/** Render the entries of an object, such as the parameters of a work item, or return null if it has none. */
+export const valueList = (values) => (Object.keys(values).length
+  ? h("ul", { class: "values" }, Object.entries(values).map(([name, value]) => h("li", null, h("span", { class: "dim" }, name), " ", shortenDigests(value))))
+  : null);
+
 /** Render links that switch between related views. `tabs` lists [URL fragment, title, whether it is selected]. */
 export const tabLinks = (tabs) => h("p", { class: "choices" }, tabs.map(([href, title, isSelected]) => h("a", { class: "button", href, "aria-current": isSelected ? "page" : null }, title)));
 

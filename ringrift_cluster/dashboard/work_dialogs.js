@@ -1,12 +1,13 @@
-// Dialogs for a work item, for dismissing its alert, for stopping a job and for draining a node.
+// Dialogs for a work item, for dismissing its alert, for stopping a job, for draining a node and for pausing a config.
 
 import { h, table, withInlineCode } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
 import { hasScope } from "./polling.js";
 import { withWorkDefaults } from "./api_defaults.js";
-import { jobStatus } from "./jobs.js";
-import { formatCounts, join, number, shortenDigests } from "./text.js";
-import { ago, definitionList, link } from "./widgets.js";
+import { describeJob, describeWork, fullName, jobLink } from "./job_names.js";
+import { jobStatus, workStatus } from "./jobs.js";
+import { capitalizeMessage, formatCounts, join, number, shortenDigests } from "./text.js";
+import { ago, definitionList, link, valueList } from "./widgets.js";
 
 /** Build the dialog that drains or undrains a node. */
 export async function drainDialog(name, actionForm) {
@@ -16,8 +17,8 @@ export async function drainDialog(name, actionForm) {
     body: [
       h("p", null, peer.draining ? `This node is drained and receives no new jobs. Reason: ${peer.drain_reason || "none given"}.` : "A drained node receives no new jobs until you undrain it. Its running jobs continue."),
       peer.draining
-        ? actionForm("Undrain", (reason) => post("admin/undrain", { node_id: name, reason }))
-        : actionForm("Drain", (reason) => post("admin/drain", { node_id: name, reason })),
+        ? actionForm("Undrain node", (reason) => post("admin/undrain", { node_id: name, reason }))
+        : actionForm("Drain node", (reason) => post("admin/drain", { node_id: name, reason })),
     ],
   };
 }
@@ -30,24 +31,25 @@ export async function workDialog(name, actionForm) {
   const jobs = members.length ? [...members, ...attempts.slice(1)] : attempts;
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
   return {
-    title: name,
+    title: [fullName(describeWork(name)), " ", workStatus(status)],
     live: isUnfinished,
     body: [
-      h("p", { class: "lead" }, withInlineCode(shortenDigests(why.sentence))),
+      h("p", { class: "lead" }, withInlineCode(shortenDigests(capitalizeMessage(why.sentence.split("\n")[0])))),
       definitionList([
+        ["ID", h("code", null, name)],
         ["Type", join([spec.work_type, spec.config])],
-        ["Status", `${status}${item.finished_at_ms ? `, ${ago(item.finished_at_ms)}` : ""}`],
         ["Queued", ago(item.created_at_ms)],
+        ["Finished", ago(item.finished_at_ms)],
         ["Priority", number(spec.priority)],
         ["Template", spec.template],
-        ["Parameters", Object.entries(spec.params).map(([key, value]) => `${key}=${shortenDigests(value)}`).join("  ")],
+        ["Parameters", valueList(spec.params)],
         ["Counters", formatCounts(item.counts)],
-        ["Last error", item.error_class && `${item.error_class}: ${item.reason}`],
+        ["Last error", item.error_class && h("div", { class: "error", tabindex: 0 }, `${item.error_class}: ${item.reason}`)],
       ]),
-      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [link("job", job.job), link("node", job.peer), [jobStatus(job.actual), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
+      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job.actual), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
       hasScope("submit") && (isUnfinished
-        ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { danger: true, isReasonOptional: true })
-        : status !== "completed" && actionForm("Retry", (reason) => post("work/retry", { work_id: name, reason }), { isReasonOptional: true })),
+        ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })
+        : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }))),
     ],
   };
 }
@@ -61,7 +63,7 @@ export async function dismissDialog(name, actionForm) {
   };
   return {
     title: `Dismiss the ${spec.work_type} failures${spec.config ? ` of ${spec.config}` : ""}`,
-    body: [h("p", null, "The work items stay failed, and a new failure raises the alert again."), actionForm("Dismiss", dismiss, { isReasonOptional: true })],
+    body: [h("p", null, "The work items stay failed, and a new failure raises the alert again."), actionForm("Dismiss alert", dismiss)],
   };
 }
 
@@ -72,7 +74,23 @@ export async function stopDialog(name, actionForm) {
     return `#job/${encodeURIComponent(name)}`;
   };
   return {
-    title: `Stop ${name}`,
-    body: [h("p", null, "The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued."), actionForm("Stop", stop, { danger: true })],
+    title: `Stop ${fullName(describeJob(name))}`,
+    body: [h("p", null, "The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued."), actionForm("Stop job", stop, { danger: true })],
+  };
+}
+
+/** Build the dialog that pauses or resumes a config. */
+export async function configPauseDialog(config, actionForm) {
+  const { paused, enabled, pause_reason: pauseReason } = await read(recordPath("configs", config));
+  const send = (action, body) => post(`configs/${action}`, { config, ...body });
+  if (paused || !enabled) {
+    return {
+      title: `${config} is paused`,
+      body: [h("p", null, `Its pipeline starts no new jobs. Reason: ${pauseReason || "none given"}.`), actionForm(`Resume ${config}`, () => send("resume"), { needsReason: false })],
+    };
+  }
+  return {
+    title: `Pause ${config}`,
+    body: [h("p", null, "Running jobs finish, and the queued work of the pipeline waits until you resume the config. Its branches pause with it. Tests and tournaments still run."), actionForm(`Pause ${config}`, (reason) => send("pause", { reason }))],
   };
 }

@@ -168,7 +168,9 @@ def test_a_failure_is_traced_from_its_alert_to_the_traceback(page: Page, url: st
 
 def test_jobs_are_paged_filtered_and_sorted(page: Page, url: str, fleet: Fleet) -> None:
     def listed_jobs() -> list[str]:
-        return page.texts(".paged td:first-child a")
+        return list(
+            page.run_script("return [...document.querySelectorAll('.paged td:first-child a')].map((a) => a.title)")
+        )
 
     page.open(f"{url}/#jobs")
     page.click("button[name=next]")

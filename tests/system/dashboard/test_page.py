@@ -336,5 +336,5 @@ def test_an_alert_is_dismissed_without_a_reason(page: Page, url: str, replica: M
 def test_an_item_is_cancelled_with_a_reason(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#work/sp-9")
     page.submit("superseded")
-    page.wait_for_text("cancelled", "dialog dl")
+    page.wait_for("dialog h2 [data-state=cancelled]")
     assert replica.machine.state.work["sp-9"].reason == "superseded"
