@@ -17,12 +17,9 @@ import io
 import os
 import shutil
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 #: The most bytes of a file that are sent to the disk at once.
 STEP_BYTES = 8 * 1024 * 1024
@@ -41,7 +38,7 @@ class PacedFile(io.FileIO):
     Like any unbuffered file, it can write fewer bytes than requested. The caller syncs the last step.
     """
 
-    def write(self, data: ReadableBuffer) -> int:
+    def write(self, data: Any) -> int:
         step_number, step_offset = divmod(self.tell(), STEP_BYTES)
         room_bytes = STEP_BYTES - step_offset
         with memoryview(data) as view:
