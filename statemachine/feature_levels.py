@@ -271,3 +271,5 @@ OPENSPIEL_ARCHITECTURES = 5
 PYTHON_GAMES = 5
 #: Pending self-play items are replaced when the champion changes.
 CURRENT_CHAMPION_SELFPLAY = 5
+#: The autoscaler records why a queued pilot cannot start, and replaces a pilot whose launch has failed.
+BLOCKED_PILOTS = 5

@@ -5,6 +5,7 @@ enforced, a machine that reappears is recognized, and a machine type whose nodes
 Totals are rounded up.
 
 A pilot is a machine that is a job of a batch scheduler. While it is queued, it costs nothing and has no join deadline.
+A pilot that the provider keeps reporting as failed counts as a machine whose node never joined.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from statemachine.feature_levels import BLOCKED_PILOTS
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     machine_name_prefix,
@@ -30,6 +32,8 @@ DAY_MS = 24 * HOUR_MS
 MONTH_MS = 30 * DAY_MS
 #: Minimum time that the node of a new machine is given to join, even if `idle_ms` is shorter.
 MIN_JOIN_TIMEOUT_MS = HOUR_MS
+#: Time for which a pilot must be listed as failed, because a reason can be transient and sites release such jobs.
+FAILED_PILOT_GRACE_MS = 300_000
 
 
 class RentalCosts(Struct, frozen=True):
@@ -60,6 +64,13 @@ def get_node_join_timeout_ms(policy: Autoscaling) -> int:
     return max(MIN_JOIN_TIMEOUT_MS, policy.idle_ms)
 
 
+class PilotBlock(Struct, frozen=True):
+    """Why a queued pilot will not start by waiting, and whether its launch has failed or a person must decide."""
+
+    reason: str
+    has_failed: bool
+
+
 class ProviderMachineListing(Struct, frozen=True):
     """The provider's information about this cluster's machines, from one poll."""
 
@@ -72,6 +83,8 @@ class ProviderMachineListing(Struct, frozen=True):
     #: The machine types whose machines are pilots, and the names of the machines that are listed as queued.
     pilot_types: Collection[str] = ()
     queued: Collection[str] = ()
+    #: The queued pilots that will not start by waiting.
+    blocked: Mapping[str, PilotBlock] = {}
 
 
 def update_rentals(
@@ -152,6 +165,7 @@ def _update_rental_of_tracked_machine(
     """Return the updated rental record of a machine that is in the inventory, running or being terminated."""
     if old.queued_ms or old.type in report.pilot_types:
         old = _record_batch_job_start_or_requeue(name, old, state, report)
+        old = _record_pilot_block(name, old, state, report)
     gone = name in report.gone
     join_status = old.node
     peer = state.peers.get(name)
@@ -162,7 +176,7 @@ def _update_rental_of_tracked_machine(
         waited_ms = state.now_ms - (old.started_ms or rented.since_ms)
         has_timed_out = not old.is_queued and waited_ms >= get_node_join_timeout_ms(policy)
         has_vanished_after_creation = gone and bool(machine.provider_id)
-        if has_timed_out or has_vanished_after_creation:
+        if has_timed_out or has_vanished_after_creation or _has_pilot_failed(name, old, state, report):
             join_status = "failed"
     # The recorded price never falls, because a lower price may apply only to new machines.
     price = max(rented.cents, _look_up_hourly_price(rented.type, report)) * report.copies.get(name, 1)
@@ -183,6 +197,27 @@ def _record_batch_job_start_or_requeue(name: str, old: Rental, state: State, rep
     if not old.started_ms and (is_alive or name in report.copies):
         return replace(old, queued_ms=old.queued_ms or old.billed_ms, started_ms=state.now_ms)
     return old
+
+
+def _record_pilot_block(name: str, old: Rental, state: State, report: ProviderMachineListing) -> Rental:
+    """Record why and since when a queued pilot is blocked. A failed pilot keeps its reason, which an alert quotes."""
+    is_unlisted = old.is_queued and name not in report.copies
+    if not state.cluster.supports(BLOCKED_PILOTS) or old.node == "failed" or is_unlisted:
+        return old
+    block = report.blocked.get(name)
+    if block is None or not old.is_queued:
+        return replace(old, blocked="", blocked_ms=0)
+    if block.reason == old.blocked:
+        return old
+    return replace(old, blocked=block.reason, blocked_ms=state.now_ms)
+
+
+def _has_pilot_failed(name: str, rental: Rental, state: State, report: ProviderMachineListing) -> bool:
+    """Check whether the latest listing shows a pilot as failed, for a reason that has lasted for the grace period."""
+    block = report.blocked.get(name)
+    if block is None or not block.has_failed or not rental.blocked:
+        return False
+    return state.now_ms - rental.blocked_ms >= FAILED_PILOT_GRACE_MS
 
 
 def _get_current_hourly_cost_cents(rental: Rental) -> int:

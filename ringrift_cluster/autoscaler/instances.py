@@ -41,6 +41,8 @@ class ProviderInstance(Struct, frozen=True):
     #: Whether a pilot is waiting for an allocation, and the batch scheduler's reason.
     queued: bool = False
     reason: str = ""
+    #: Set if a queued pilot will not start by waiting: `failed` if it should be replaced, `held` if a person decides.
+    blocked: str = ""
 
 
 class ProviderCall(Struct, frozen=True):

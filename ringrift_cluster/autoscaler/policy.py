@@ -122,6 +122,9 @@ def _find_failed_or_unaffordable_machines(
     records = memory.rentals.machines
     failed = {name for name in rented if name in records and records[name].node == "failed"}
     for name in failed:
+        if records[name].blocked:
+            yield name, f"the pilot {name} cannot start: {records[name].blocked}"
+            continue
         waited_ms = state.now_ms - (records[name].started_ms or rented[name].since_ms)
         yield name, f"no node joined from {name} within {waited_ms // 60_000} min"
     for name, trial in memory.trials.items():

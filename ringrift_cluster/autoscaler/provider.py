@@ -71,13 +71,15 @@ class ListedMachine(Struct, frozen=True):
     #: `queued` for a pilot that is waiting. Other values are ignored, because clouds have fields with these names too.
     state: Any = None
     reason: Any = None
+    blocked: Any = None
 
     def to_provider_instance(self) -> ProviderInstance:
         name = "" if self.name is None else str(self.name)
         provider_id = "" if self.id is None else str(self.id)
         is_queued = self.state == "queued"
         reason = self.reason[:MAX_REASON_CHARS] if is_queued and isinstance(self.reason, str) else ""
-        return ProviderInstance(name, provider_id, self.address or "", is_queued, reason)
+        blocked = self.blocked if is_queued and self.blocked in ("failed", "held") else ""
+        return ProviderInstance(name, provider_id, self.address or "", is_queued, reason, blocked)
 
 
 class LaunchRequest(Struct, frozen=True):

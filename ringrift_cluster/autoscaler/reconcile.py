@@ -143,7 +143,15 @@ def build_scaling_plan(
 
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveFromInventoryStep)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
-    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued)
+    blocked = {
+        name: rentals.PilotBlock(
+            present[name][0].reason or "no reason given",
+            has_failed=all(instance.blocked == "failed" for instance in present[name]),
+        )
+        for name in queued
+        if all(instance.blocked for instance in present[name])
+    }
+    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued, blocked)
     new_rentals = rentals.update_rentals(leader_state.rentals, state, policy, view.cluster_id, report)
     demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}

@@ -41,5 +41,6 @@ ALERT_KINDS: Mapping[str, str] = {
     "machines_not_ended": "The provider still lists machines whose termination was requested.",
     "machines_without_node": "Rented machines of a type did not join the cluster, so the type is suspended.",
     "unsuitable_machines": "Rented machines of one type did not run the work for which they were rented.",
+    "held_pilots": "Pilots are held in the queue of a batch scheduler, and need a person to release them.",
     "idle_machines": "Paid rented machines have run no job for an hour.",
 }

@@ -1,4 +1,4 @@
-"""Alerts about rented machines that are not in the inventory, do not terminate, never join or run no jobs."""
+"""Alerts about rented machines that are not in the inventory, do not terminate, are held, never join or run no jobs."""
 
 from __future__ import annotations
 
@@ -27,12 +27,15 @@ from statemachine.state import State
 TERMINATION_TIMEOUT_MS = 3_600_000
 #: Time for which a machine may be billed without running a job before an alert is raised.
 UNUSED_TIMEOUT_MS = HOUR_MS
+#: Time for which a pilot may be held before an alert is raised. A pilot that has failed is cancelled sooner.
+HELD_TIMEOUT_MS = 600_000
 
 
 def rented_machine_alarms(state: State) -> Iterator[Alarm]:
     yield from _untracked_machine_alarms(state)
     yield from _overdue_termination_alarms(state)
     yield from _suspended_machine_type_alarms(state.rentals)
+    yield from _held_pilot_alarms(state)
     yield from _unsuitable_machine_type_alarms(state.rentals)
     yield from _idle_machine_alarms(state)
 
@@ -68,7 +71,7 @@ def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
         subject = "machine still exists" if len(overdue) == 1 else "machines still exist"
         text = (
             f"{len(overdue)} {subject} after termination was requested; {name} has been terminating for "
-            f"{waited_ms // 60_000} min: run `ringrift-node fleet scaling` on the leader to see why"
+            f"{waited_ms // 60_000} min: run `ringrift-node fleet scaling` to see why"
         )
         advice = "; terminate such machines at the provider"
         yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
@@ -76,12 +79,41 @@ def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
 
 def _suspended_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
     if machine_types := suspended_machine_types(rentals):
+        reasons = {
+            rental.blocked
+            for rental in rentals.machines.values()
+            if rental.type in machine_types and rental.node == "failed" and rental.blocked
+        }
+        remedy = (
+            "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters)"
+        )
+        if reasons:
+            remedy = f"the batch scheduler did not start them ({', '.join(sorted(reasons))}); fix the cause"
         text = (
             f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
-            "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters), "
+            f"{remedy}, "
             f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
         )
         yield Alarm.of("machines_without_node", len(machine_types), text)
+
+
+def _held_pilot_alarms(state: State) -> Iterator[Alarm]:
+    """Report pilots that wait for a person. The records are not updated while the autoscaler is disabled."""
+    held = [
+        (state.now_ms - rental.blocked_ms, name, rental.blocked)
+        for name, rental in state.rentals.machines.items()
+        if rental.blocked and not (rental.gone or rental.ending_ms) and name in state.machines()
+    ]
+    overdue = [entry for entry in held if entry[0] >= HELD_TIMEOUT_MS]
+    if overdue and state.autoscaling.enabled:
+        waited_ms, name, reason = max(overdue)
+        subject = "pilot is" if len(overdue) == 1 else "pilots are"
+        text = (
+            f"{len(overdue)} {subject} held in the batch scheduler and not replaced; {name} has been held for "
+            f"{waited_ms // 60_000} min ({reason})"
+        )
+        advice = f"; have it released, or replace it with `ringrift-node fleet terminate {name}`"
+        yield Alarm.of("held_pilots", len(overdue), text, advice, waited_ms=waited_ms)
 
 
 def _unsuitable_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:

@@ -33,6 +33,7 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from statemachine.feature_levels import (
+    BLOCKED_PILOTS,
     CHECKPOINT_REPLICATION,
     FILL_BUDGET,
     GANGS,
@@ -373,6 +374,10 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
     queued_ms: Annotated[Natural, SinceLevel(PILOTS)] = 0
     #: When a pilot was first seen running after `queued_ms`, or 0 while it is queued.
     started_ms: Annotated[Natural, SinceLevel(PILOTS)] = 0
+    #: The batch scheduler's reason if a queued pilot will not start by waiting, such as a hold.
+    blocked: Annotated[Short, SinceLevel(BLOCKED_PILOTS)] = ""
+    #: When the pilot was first listed with that reason.
+    blocked_ms: Annotated[Natural, SinceLevel(BLOCKED_PILOTS)] = 0
 
     @property
     def is_queued(self) -> bool:

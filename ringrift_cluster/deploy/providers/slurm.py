@@ -10,7 +10,6 @@ interpreter also runs the pilots, so it must be on a file system that the comput
 
 from __future__ import annotations
 
-import argparse
 import hashlib
 import json
 import math
@@ -20,12 +19,14 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
 from executors.text import decoder_errors, files
+from ringrift_cluster.autoscaler.sbatch_options import SbatchOptionError, derive_requested_resources
+from ringrift_cluster.autoscaler.slurm_reasons import classify_pending_job
 from statemachine.nodes.rentals import STEM
 
 USAGE = "usage: python -m ringrift_cluster.deploy.providers.slurm CONFIG_FILE types|list|create|destroy"
@@ -40,18 +41,7 @@ FINISHED_STATES = {
     *("BOOT_FAIL", "CANCELLED", "COMPLETED", "DEADLINE", "FAILED"),
     *("NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "REVOKED", "TIMEOUT"),
 }
-#: The `sbatch` options that a machine type must not contain, with the reason.
-RESERVED_OPTIONS = {
-    ("--time", "-t"): "use the field `time`",
-    ("--job-name", "-J"): "the autoscaler identifies pilots by their names",
-    ("--output", "-o"): "use the field `log_dir`",
-    ("--array", "-a"): "each pilot is one job",
-    ("--clusters", "-M"): "run the provider on a login node of that cluster",
-    ("--wrap",): "use the field `setup`",
-    ("--wait", "-W"): "the provider must return when the job is submitted",
-}
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-GB_PER_UNIT = {"k": 2**-20, "m": 2**-10, "": 2**-10, "g": 1, "t": 2**10}
 #: The memory that is assumed if neither `ram_gb` nor a memory option is set.
 DEFAULT_GB_PER_CPU = 2
 
@@ -87,11 +77,6 @@ class SlurmProviderConfig(Struct, frozen=True, forbid_unknown_fields=True):
     log_dir: str = "~/.local/state/ringrift-pilots"
 
 
-class _SbatchOptionParser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        raise SlurmError(f"invalid `sbatch` options: {message}")
-
-
 def parse_duration(field: str, text: str) -> int:
     """Parse a duration such as `8h`, `1h30m` or Slurm's `[DAYS-]HH:MM:SS`."""
     compact = "".join(text.lower().split())
@@ -118,48 +103,16 @@ def split_options_into_argv(options: tuple[str, ...]) -> list[str]:
     return words
 
 
-def parse_memory_gb(option: str, text: str) -> float:
-    """Parse a memory size in the format of `sbatch --mem`."""
-    match = re.fullmatch(r"([0-9]+)([kmgt]?)b?", text.lower())
-    if match is None:
-        raise SlurmError(f"{option} is {text!r}; expected a size such as 32G")
-    return int(match[1]) * GB_PER_UNIT[match[2]]
-
-
-def count_gpus(specification: str) -> int:
-    """Count the GPUs in a list such as `2`, `a100` or `a100:2,v100:1`."""
-    counts = [entry.rpartition(":")[2] for entry in specification.split(",") if entry]
-    return sum(int(count) if count.isdecimal() else 1 for count in counts)
-
-
 def build_machine_type_entry(name: str, pilot: SlurmMachineTypeConfig) -> dict[str, Any]:
     """Validate a type and return its entry for `types`. Resources default to what the `sbatch` options request."""
-    parser = _SbatchOptionParser(add_help=False, allow_abbrev=False)
-    for flags in RESERVED_OPTIONS:
-        parser.add_argument(*flags, dest=flags[0], nargs="?", const="set")
-    for flags in (("--cpus-per-task", "-c"), ("--cpus-per-gpu",), ("--ntasks", "--ntasks-per-node", "-n")):
-        parser.add_argument(*flags, type=int, default=0)
-    for flags in (("--mem",), ("--mem-per-cpu",), ("--mem-per-gpu",), ("--gres",), ("--nodes", "-N")):
-        parser.add_argument(*flags, default="")
-    parser.add_argument("--gpus", "--gpus-per-node", "--gpus-per-task", "-G", default="")
-    options, _ = parser.parse_known_args(split_options_into_argv(pilot.sbatch))
-    for (flag, *_), reason in RESERVED_OPTIONS.items():
-        if getattr(options, flag) is not None:
-            raise SlurmError(f"`sbatch` must not contain {flag}; {reason}")
-    if options.nodes not in ("", "1", "1-1"):
-        raise SlurmError(f"--nodes is {options.nodes}, but a pilot uses one node; raise `max_running` instead")
+    try:
+        cpus, gpus, ram_gb = derive_requested_resources(split_options_into_argv(pilot.sbatch), pilot.gpus)
+    except SbatchOptionError as error:
+        raise SlurmError(str(error)) from error
     split_options_into_argv(pilot.serve)
     parse_duration("idle", pilot.idle)
     if not 2 <= parse_duration("handover", pilot.handover) <= parse_duration("time", pilot.time) / 2:
         raise SlurmError(f"`handover` is {pilot.handover!r}; expected at least 2s and at most half of `time`")
-    gres = ",".join(entry for entry in options.gres.split(",") if entry.partition(":")[0] == "gpu")
-    gpus = count_gpus(options.gpus or gres) if pilot.gpus is None else pilot.gpus
-    cpus = options.cpus_per_gpu * gpus or max(options.cpus_per_task, 1) * max(options.ntasks, 1)
-    ram_gb = (
-        parse_memory_gb("--mem", options.mem or "0")
-        or parse_memory_gb("--mem-per-cpu", options.mem_per_cpu or "0") * cpus
-        or parse_memory_gb("--mem-per-gpu", options.mem_per_gpu or "0") * gpus
-    )
     return {
         "type": name,
         "price_per_hour": pilot.price_per_hour,
@@ -218,14 +171,20 @@ def run_slurm_command(*command: str, script: str = "") -> str:
 def list_worker_batch_jobs() -> list[dict[str, str]]:
     """Return the unfinished pilots of the current user."""
     output = run_slurm_command(
-        "squeue", "--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%i|%T|%r|%j"
+        "squeue", "--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%i|%T|%r|%P|%j"
     )
-    rows = (line.strip().split("|", 3) for line in output.splitlines() if line.count("|") >= 3)
-    return [
-        {"name": name, "id": job_id, "state": "queued" if state in QUEUED_STATES else "running", "reason": reason}
-        for job_id, state, reason, name in rows
-        if name.startswith(STEM) and state not in FINISHED_STATES
-    ]
+    rows = (line.strip().split("|", 4) for line in output.splitlines() if line.count("|") >= 4)
+    pilots = []
+    for job_id, state, reason, partitions, name in rows:
+        if not name.startswith(STEM) or state in FINISHED_STATES:
+            continue
+        is_queued = state in QUEUED_STATES
+        pilot = {"name": name, "id": job_id, "state": "queued" if is_queued else "running", "reason": reason}
+        # A job that is configuring has its allocation, and its reason is outdated.
+        if is_queued and state != "CONFIGURING" and (blocked := classify_pending_job(state, reason, partitions)):
+            pilot["blocked"] = blocked
+        pilots.append(pilot)
+    return pilots
 
 
 def build_batch_script(pilot: SlurmMachineTypeConfig, request: dict[str, Any], ca_file: Path | None = None) -> str:

@@ -26,14 +26,17 @@ SlurmdParameters=config_overrides
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 SelectType=select/cons_tres
-SelectTypeParameters=CR_CPU
+SelectTypeParameters=CR_CPU_Memory
+DefMemPerCPU=2048
 SchedulerParameters=batch_sched_delay=0,sched_interval=1
 MailProg=/bin/true
 ReturnToService=2
 KillWait=30
 GresTypes=gpu
-NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 Gres=gpu:4
+Prolog={folder}/prolog
+NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=65536 Gres=gpu:4
 PartitionName=main Nodes=ALL Default=YES State=UP
+PartitionName=short Nodes=ALL MaxTime=5 State=UP
 """
 
 
@@ -54,6 +57,9 @@ class Slurm:
         self.config.write_text(CONFIG.format(folder=folder, ports=free_ports(2)))
         (folder / "gres.conf").write_text(f"Name=gpu File={folder}/gpu[0-3]\n")
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # Skips detection; no cgroup is created.
+        # A test can create this file to make the compute node fail to launch jobs.
+        (folder / "prolog").write_text(f"#!/bin/sh\n[ ! -e {folder}/broken ]\n")
+        (folder / "prolog").chmod(0o755)
         (folder / "munge.key").touch(mode=0o600)
         (folder / "munge.key").write_bytes(os.urandom(128))
         munge_files = {"key-file": "munge.key", "socket": "munge.sock", "pid-file": "munge.pid", "seed-file": "seed"}

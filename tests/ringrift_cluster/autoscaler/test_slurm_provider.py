@@ -44,6 +44,16 @@ def config(folder: Path, **fields: Any) -> Path:
         (["--gres gpu:a100:2,tmp:100", "-c", "4", "--mem-per-cpu=512"], (4, 2, 2)),
         (["-p gpu -c4 --gres=gpu --comment='a b'"], (4, 8, 1)),
         (["--gpus=a100:4", "--cpus-per-gpu=3", "--mem-per-gpu=1t", "-Cnvlink"], (12, 4096, 4)),
+        (["--ntasks=4", "--gpus-per-task=1", "--cpus-per-task=8"], (32, 64, 4)),
+        (["--tasks-per-node 2 --gpus-per-task=a100:2 --cpus-per-gpu=3 --mem-per-gpu=2G"], (12, 8, 4)),
+        (["-n2 --ntasks-per-node=8"], (2, 4, 0)),
+        (["-G2 --ntasks-per-gpu=3 -c2"], (12, 24, 2)),
+        (["-n4 --ntasks-per-gpu=2"], (4, 8, 2)),
+        (["--gpus-per-socket=2 --sockets-per-node=2 --mincpus=6"], (6, 12, 4)),
+        (["-n2 --tres-per-task=cpu=4,gres/gpu:a100=1"], (8, 16, 2)),
+        (["--gres=gres:gpu:2,gpumem:10 --gres-flags=enforce-binding --mem-bind=local"], (1, 2, 2)),
+        (["--gres=gpu:4 --gres=none -HOn8 -c2 -Hpgpu"], (2, 4, 0)),
+        (["--gpus-per-n=2 --cpus-per-t=3 --mem-per-c=1GB --time-min=5 --part gpu"], (3, 3, 2)),
     ],
 )
 def test_resources_follow_from_the_sbatch_options(sbatch, resources):
@@ -70,6 +80,11 @@ def test_durations(text, seconds):
         ({"sbatch": ["-N2"]}, "--nodes"),
         ({"sbatch": ["--mem=lots"]}, "--mem"),
         ({"sbatch": ["-c", "many"]}, "many"),
+        ({"sbatch": ["--job=mine"]}, "--job-name"),
+        ({"sbatch": ["--ntasks=-2"]}, "--ntasks"),
+        ({"sbatch": ["--gpus=0.5"]}, "--gpus"),
+        ({"sbatch": ["#SBATCH --gres=gpu:1"]}, "#SBATCH"),
+        ({"sbatch": ["--mem=1G", "gres=gpu:1"]}, "gres"),
     ],
 )
 def test_an_invalid_configuration_names_its_type_and_field_and_submits_nothing(commands, fields, named):
@@ -119,11 +134,43 @@ def test_only_an_explicit_refusal_is_reported_as_sold_out(commands):
 def test_the_listing_has_the_unfinished_pilots_of_this_user(commands, monkeypatch):
     monkeypatch.setenv("SQUEUE_PARTITION", "other")
     states = ("PENDING", "RUNNING", "COMPLETING", "SUSPENDED", "NEW_STATE", "TIMEOUT")
-    rows = [f"{number}|{state}|None|rented-c-{number}" for number, state in enumerate(states)]
-    (commands / "squeue.out").write_text("\n".join(["Welcome", *rows, "9|RUNNING|None|thesis|rented-"]))
+    rows = [f"{number}|{state}|None|gpu|rented-c-{number}" for number, state in enumerate(states)]
+    (commands / "squeue.out").write_text("\n".join(["Welcome", *rows, "9|RUNNING|None|gpu|thesis|rented-"]))
     assert [pilot["state"] for pilot in slurm.list_worker_batch_jobs()] == ["queued", *["running"] * 4]
     assert f"--user={os.getuid()}" in (commands / "squeue.calls").read_text()
     assert "SQUEUE_PARTITION" not in (commands / "squeue.env").read_text()
+
+
+FAILED = """launch_failed_requeued_held user_env_retrieval_failed_requeued_held JobHoldMaxRequeue ReservationDeleted
+DependencyNeverSatisfied"""
+IMPOSSIBLE = """PartitionTimeLimit PartitionConfig BadConstraints MaxMemPerLimit InvalidQOS QOSNotAllowed
+AccountNotAllowed QOSMaxWallDurationPerJobLimit AssocMaxGRESPerJob QOSMaxMemoryPerNode QOSMinGRES"""
+HELD = "JobHeldUser JobHeldAdmin job_requeued_in_held_state"
+DOUBTFUL = "InvalidAccount PartitionInactive PartitionNodeLimit AssocGrpBillingMinutes QOSGrpCPUMinutesLimit"
+WAITING = """None Priority Resources BeginTime Dependency Licenses Reservation PartitionDown NodeDown Prolog Cleaning
+ReqNodeNotAvail,_Reserved_for_maintenance QOSMaxJobsPerUserLimit QOSMaxGRESPerUser QOSMaxNodePerUserLimit QOSGrpGRES
+AssocMaxJobsLimit AssocGrpCPURunMinutesLimit QOSGrpGRESRunMinutes MaxGRESPerAccount ReasonOfALaterVersion"""
+
+
+@pytest.mark.parametrize(
+    ("state", "reasons", "partitions", "blocked"),
+    [
+        ("PENDING", f"{FAILED} {IMPOSSIBLE}", "gpu", "failed"),
+        ("PENDING", FAILED, "gpu,long", "failed"),
+        ("RESV_DEL_HOLD", "None", "gpu", "failed"),
+        ("PENDING", f"{HELD} {DOUBTFUL}", "gpu", "held"),
+        ("SPECIAL_EXIT", "None", "gpu", "held"),
+        ("PENDING", WAITING, "gpu", None),
+        ("PENDING", f"{IMPOSSIBLE} {DOUBTFUL}", "gpu,long", None),
+        ("CONFIGURING", FAILED, "gpu", None),
+        ("RUNNING", f"{FAILED} {HELD}", "gpu", None),
+    ],
+)
+def test_only_pilots_that_waiting_cannot_start_are_listed_as_blocked(commands, state, reasons, partitions, blocked):
+    spellings = {spelling for reason in reasons.split() for spelling in (reason, reason.replace("_", " "))}
+    (commands / "squeue.out").write_text("".join(f"1|{state}|{text}|{partitions}|rented-c-1\n" for text in spellings))
+    listed = {pilot["reason"]: pilot.get("blocked") for pilot in slurm.list_worker_batch_jobs()}
+    assert listed == dict.fromkeys(spellings, blocked)
 
 
 def test_a_failed_squeue_is_not_an_empty_listing(commands):
@@ -145,7 +192,7 @@ def test_a_failed_squeue_is_not_an_empty_listing(commands):
     ],
 )
 def test_destroy_cancels_only_an_unfinished_pilot_with_that_name_and_id(commands, name, job_id, cancelled):
-    (commands / "squeue.out").write_text("1|RUNNING||rented-c-1\n2|RUNNING||thesis\n3|COMPLETED||rented-c-3\n")
+    (commands / "squeue.out").write_text("1|RUNNING|||rented-c-1\n2|RUNNING|||thesis\n3|COMPLETED|||rented-c-3\n")
     (commands / "scancel.calls").touch()
     slurm.cancel_worker_batch_job({"name": name, "id": job_id})
     assert [line.split()[-1] for line in (commands / "scancel.calls").read_text().splitlines()] == cancelled
