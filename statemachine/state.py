@@ -47,6 +47,8 @@ S = TypeVar("S", bound=Struct)
 
 #: The default resource requirements, if neither the item nor its template specifies any.
 ONE_SLOT = Needs()
+#: The key of `State.changed_at_index` that holds the index of the last applied entry.
+EVERY_ENTRY = "*"
 
 
 class State:
@@ -99,14 +101,26 @@ class State:
         #: Each external worker's latest claim and its time, newest last. This is local to the replica, so no transition
         #: may depend on it.
         self.latest_claims: dict[str, tuple[int, ClaimWork]] = {}
+        #: The log index at which this replica last wrote each table, which `query_inputs` uses. Changes to the clock
+        #: and the counters of the cluster row do not count. No transition may depend on it.
+        self.changed_at_index: dict[str, int] = dict.fromkeys((*TABLES, EVERY_ENTRY), 0)
         self._keyed: dict[str, Struct] = {}
         #: The cached results of `_settings_in_group`, by name prefix.
         self._group_cache: dict[str, Mapping[str, Struct]] = {}
+
+    def unwrap(self) -> State:
+        """Return the state itself. A view of a state, such as that of `query_inputs`, returns the underlying state."""
+        return self
 
     @property
     def now_ms(self) -> int:
         """The cluster clock."""
         return self.cluster.clock_ms
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the cluster is paused. Unlike `cluster.paused`, it does not make the clock an input of a query."""
+        return self.cluster.paused
 
     @property
     def voters(self) -> Voters:

@@ -34,7 +34,7 @@ from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work
-from statemachine.state import State
+from statemachine.state import EVERY_ENTRY, State
 
 R = TypeVar("R", bound=Struct)
 
@@ -102,7 +102,7 @@ class Txn:
         self.state = state
         self.index = 0
         self.now_ms = 0
-        self.cluster = state.cluster
+        self.cluster = self._cluster_at_begin = state.cluster
         self.fence = 0
         self.seq = 0
         self.event_seq = 0
@@ -149,7 +149,7 @@ class Txn:
         """Start the entry at `index`. `cluster` is the cluster row after the entry's timestamp was applied."""
         self.index = index
         self.now_ms = cluster.clock_ms
-        self.cluster = cluster
+        self.cluster = self._cluster_at_begin = cluster
         self.fence = cluster.fence
         self.seq = cluster.seq
         self.event_seq = cluster.event_seq
@@ -189,6 +189,7 @@ class Txn:
         """Keep the command's writes and update the indexes."""
         state = self.state
         for table, key, old, row in self.undo:
+            state.changed_at_index[table.name] = self.index
             update_index, due = table.update_indexes, table.due
             moved = update_index(key, old, row) if update_index is not None else old is None
             if moved and due is not None and row is not None:
@@ -260,6 +261,9 @@ class Txn:
         if cluster != state.cluster:
             state.cluster = state.tables["cluster"][CLUSTER_KEY] = cluster
             self.written.append(("cluster", CLUSTER_KEY, cluster))
+        if self.cluster is not self._cluster_at_begin:
+            state.changed_at_index["cluster"] = self.index
+        state.changed_at_index[EVERY_ENTRY] = self.index
         # Event numbers are consecutive, so the events to delete can be computed without a scan.
         for seq in range(self.event_seq - len(state.events) + 1, self.event_seq - state.limits.events + 1):
             del state.events[str(seq)]

@@ -58,6 +58,7 @@ from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import GpuScanner, GpuScannerWithTimeout, NvmlScanner
 from executors.tracking import recorder
 from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
+from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
 from statemachine.schema.peers import STOPPING
 
@@ -120,6 +121,9 @@ class Agent:
         self._ended = asyncio.Event()
         self._started = False
         self._index = resources.state_db.last_acted_log_index
+        self._input_recorder = InputRecorder()
+        #: The inputs of the last pass. While this is None, every Raft log entry requests another pass.
+        self._view_inputs: QueryInputs | None = None
         self._last_pass_at_ms = 0
         self._start_limits = JobStartLimiter(resources, runtime)
         self.node = NodeFactsCollector(resources, runtime, self.gpus)
@@ -271,7 +275,10 @@ class Agent:
                 continue
             if applied_index > index:
                 index = applied_index
-                self.events.reconcile_requested.set()
+                if self._view_inputs is None or self._view_inputs.have_changed(self._replica.live_state()):
+                    self.events.reconcile_requested.set()
+                # Waking for every entry would cost a busy voter one handoff between threads per write.
+                await asyncio.sleep(MIN_PAUSE_S)
 
     async def _run_self_check_and_reconcile_loop(self) -> None:
         await self.self_check.run_first_check(self.heartbeat.facts)
@@ -297,9 +304,11 @@ class Agent:
 
     async def _reconcile_once(self) -> None:
         """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
+        self._view_inputs = None
+        build_view = partial(build_agent_cluster_view, peer=self.resources.peer)
         try:
-            view, index = await self._replica.read_with_index(
-                partial(build_agent_cluster_view, peer=self.resources.peer)
+            (view, inputs), index = await self._replica.read_with_index(
+                partial(self._input_recorder.run_query, build_view)
             )
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
@@ -316,6 +325,7 @@ class Agent:
         assigned = {(a.job.job, a.job.fence): a for a in view.assignments}
         if not is_stale:
             self._index = index
+            self._view_inputs = inputs
             self._start_limits.record_cluster_view_refresh()
             if view.timing != self.runtime.timing:
                 self.runtime.timing = view.timing

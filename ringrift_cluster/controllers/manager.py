@@ -1,4 +1,4 @@
-"""Runs each controller on the leader in a loop: read the state, decide, propose commands, and wait for a change.
+"""Runs each controller on the leader in a loop: read the state, decide, propose commands, and wait for new input.
 
 The state machine validates every command again, so a command from a deposed leader or based on slightly stale state is
 rejected without harm.
@@ -31,6 +31,7 @@ from ringrift_cluster.controllers.health import suspect_probes
 from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
+from ringrift_cluster.controllers.input_watcher import InputWatcher
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
@@ -44,6 +45,7 @@ from statemachine.commands import Command, command_wire_name, encode_command, ex
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.peers import VouchForPeer
 from statemachine.errors import Code, Rejected
+from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
 
@@ -81,7 +83,7 @@ MAX_BATCH_COMMANDS = 64
 MAX_BATCH_BYTES = MAX_COMMAND_BYTES
 #: How often a node that is not the leader checks whether it has become the leader.
 LEADER_POLL_INTERVAL_S = 0.25
-#: Minimum delay between two runs of a controller. On a busy cluster, every Raft log entry wakes the controllers.
+#: Minimum delay between two runs of a controller. On a busy cluster, its inputs change with most Raft log entries.
 MIN_PAUSE_S = 0.05
 #: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
 #: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
@@ -102,6 +104,7 @@ class _ControllerRunResult(NamedTuple):
     #: Whether a command was rejected for a reason other than slightly stale state.
     has_persistent_rejection: bool
     command_count: int
+    inputs: QueryInputs
 
 
 class ControllerManager:
@@ -121,6 +124,8 @@ class ControllerManager:
         self._policies = policies
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
+        self._input_recorder = InputRecorder()
+        self._input_watcher = InputWatcher(replica)
         self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
         self.commands = 0
         self.refusals: dict[str, int] = {}
@@ -132,6 +137,7 @@ class ControllerManager:
     async def run(self) -> None:
         """Run the controller loops until cancelled, restarting any loop that fails."""
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._input_watcher.run())
             for name, (policy, every_s) in self._policies.items():
                 group.create_task(self._run_supervised(name, partial(self._run_controller_loop, name, policy, every_s)))
             group.create_task(self._run_supervised("liveness", self._run_liveness_probes))
@@ -166,7 +172,11 @@ class ControllerManager:
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
             min_pause_s = every_s if run.has_persistent_rejection else MIN_PAUSE_S
             await asyncio.sleep(max(min_pause_s, SLEEP_FACTOR * run.duration_s))
-            await self._replica.wait_for(run.log_index + 1, every_s)
+            if run.command_count:
+                # The controller's own commands change its inputs. Waiting for a later entry prevents a busy loop.
+                await self._replica.wait_for(run.log_index + 1, every_s)
+            else:
+                await self._input_watcher.wait_for_change(run.inputs, every_s)
 
     async def _run_controller_once(self, name: str, policy: Policy) -> _ControllerRunResult:
         """Run a controller once and propose its commands."""
@@ -175,19 +185,19 @@ class ControllerManager:
         def decide(state: State) -> tuple[bool, list[Command], float]:
             start_s = self._monotonic_s()
             enabled = state.controller(name).enabled
-            paused = state.cluster.paused and name not in RUN_WHILE_PAUSED
+            paused = state.is_paused and name not in RUN_WHILE_PAUSED
             commands = policy(state) if enabled and not paused else []
             return enabled, commands, self._monotonic_s() - start_s
 
-        read_result = await self._replica.read(decide)
-        report.enabled, commands, duration_s = read_result.value
+        read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
+        (report.enabled, commands, duration_s), inputs = read_result.value
         index = read_result.index
         has_persistent_rejection = False
         for batch in self._batch_commands(name, commands):
             index, codes = await self._propose_batch(name, batch)
             if not STALE_STATE_CODES.issuperset(codes):
                 has_persistent_rejection = True
-        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands))
+        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands), inputs)
 
     def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
         encoded_commands = self._encode_commands(name, commands)

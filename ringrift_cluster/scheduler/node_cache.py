@@ -222,7 +222,7 @@ _caches: WeakKeyDictionary[State, NodeCache] = WeakKeyDictionary()
 
 def get_node_cache(state: State) -> NodeCache:
     """Return the node cache for a cluster state, creating it on first use."""
-    nodes = _caches.get(state)
+    nodes = _caches.get(state.unwrap())
     if nodes is None:
-        nodes = _caches[state] = NodeCache()
+        nodes = _caches[state.unwrap()] = NodeCache()
     return nodes

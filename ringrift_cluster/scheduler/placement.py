@@ -71,7 +71,14 @@ def place_work(state: State) -> list[Command]:
     This runs on the consensus thread, so its cost must not grow with the queue length. It examines a bounded prefix of
     each queue, tries each unsatisfiable demand once, and re-evaluates only the nodes that have changed.
     """
+    if not any(_has_pending_item_with_template(group) for _, _, group in state.index.groups()):
+        return []
     return plan_scheduling_pass(state).commands
+
+
+def _has_pending_item_with_template(group: WorkGroup) -> bool:
+    """Return whether a queue has an item for the cluster's own nodes. External workers claim the other items."""
+    return any(template for template, _ in group.pending_by_requirements)
 
 
 def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
@@ -80,7 +87,7 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
     `everywhere` removes the limit on the number of nodes that are re-evaluated, which is slow in a large cluster.
     """
     plan = SchedulingPass(state, everywhere=everywhere)
-    groups = list(state.index.groups())
+    groups = [group for group in state.index.groups() if _has_pending_item_with_template(group[2])]
     scan_limits = split_scan_budget_among_queues([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
     queues = [
         _QueueScan(plan, *group, limit).iter_items_in_placement_order()

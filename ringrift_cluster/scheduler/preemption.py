@@ -39,10 +39,8 @@ def preempt_selfplay(state: State) -> list[Command]:
 
 
 def _has_overdue_training(state: State) -> bool:
-    for work_type, _, group in state.index.groups():
-        if work_type not in WHOLE_GPU_TYPES:
-            continue
-        for _, _, name in group.queue:
-            if is_training_overdue(state, state.work[name]):
+    for work_type in WHOLE_GPU_TYPES:
+        for group in state.index.classes.get(work_type, {}).values():
+            if any(is_training_overdue(state, state.work[name]) for _, _, name in group.queue):
                 return True
     return False

@@ -9,7 +9,7 @@ from typing import Any, cast
 import httpx
 import pytest
 
-from ringrift_cluster.controllers import manager
+from ringrift_cluster.controllers import input_watcher, manager
 from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import Command
 from statemachine.commands.cluster import PauseCluster
@@ -18,13 +18,14 @@ from statemachine.entries import MAX_ENTRY_BYTES
 from statemachine.state import State
 from statemachine.types import Input
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import digest_of
+from tests.support.state_machine import digest_of, join_node
 
 
 @pytest.fixture(autouse=True)
 def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
+    monkeypatch.setattr(input_watcher, "MIN_CHECK_INTERVAL_S", 0.0)
 
 
 async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, ControllerManager, list[Sequence[bytes]]]:
@@ -121,4 +122,33 @@ async def test_a_controller_with_a_backlog_runs_again_without_waiting() -> None:
         async with asyncio.timeout(30):
             while len(replica.machine.state.work) < 3 * manager.MAX_BATCH_COMMANDS + 5:
                 await asyncio.sleep(0.001)
+        task.cancel()
+
+
+async def test_a_controller_runs_again_as_soon_as_its_inputs_change_and_not_before() -> None:
+    replica = MemoryReplica()
+    runs: dict[str, list[int]] = {"work": [], "peers": []}
+
+    def count_rows(table: str) -> manager.Policy:
+        def policy(state: State) -> list[Command]:
+            runs[table].append(len(getattr(state, table)))
+            return []
+
+        return policy
+
+    async def wait_until_seen(table: str, count: int) -> None:
+        while count not in runs[table]:
+            await asyncio.sleep(0)
+
+    async with httpx.AsyncClient() as http, asyncio.timeout(30):
+        policies = {table: (count_rows(table), 600.0) for table in runs}
+        task = asyncio.create_task(ControllerManager(cast(Any, replica), http=http, policies=policies).run())
+        await wait_until_seen("peers", 0)
+        for count in range(1, 6):
+            replica.commit_commands(AddWork(f"w{count}", "selfplay"))
+            replica.advance_time(1_000)
+            await wait_until_seen("work", count)
+        assert runs["peers"] == [0]
+        replica.commit_commands(join_node("a"))
+        await wait_until_seen("peers", 1)
         task.cancel()
