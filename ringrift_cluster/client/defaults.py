@@ -78,6 +78,16 @@ class SavedClusterDirectory:
         """The file with a copy of the inventory, which `fleet` commands use while the cluster is down."""
         return self.folder / "machines.json"
 
+    @property
+    def accepted_host_keys_path(self) -> Path:
+        """The file with the SSH host keys that the operator has accepted and that the inventory may lack."""
+        return self.folder / "host-keys.json"
+
+    @property
+    def restore_progress_path(self) -> Path:
+        """The file that exists while a `fleet restore` is unfinished."""
+        return self.folder / "restore.json"
+
     def read_api_addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:

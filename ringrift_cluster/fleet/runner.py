@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from ringrift_cluster.fleet.accepted_host_keys import AcceptedHostKeys
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.ssh import (
@@ -78,6 +79,7 @@ class MachineRunner:
 
     access: SshAccessOptions
     reporter: FleetReporter
+    accepted_host_keys: AcceptedHostKeys
     #: Called with the unknown machines and the host keys that they present; returns whether to trust those keys.
     #: Without it, no new key is trusted.
     confirm_host_keys: Callable[[Sequence[NamedMachine]], bool] | None = None
@@ -117,13 +119,22 @@ class MachineRunner:
             )
 
     def confirm_unknown_host_keys(self, targets: Sequence[NamedMachine]) -> list[NamedMachine]:
-        """Return the machines, adding the host keys of unknown machines if the operator trusts those keys."""
+        """Return the machines, adding and saving the host keys of unknown machines if the operator trusts them."""
+        recorded_machines = {target.name: target for target in targets}
+        targets = self.accepted_host_keys.apply_to(targets)
         targets = [target.with_host_key("") if target.name in self.reinstalled_names else target for target in targets]
         if self.confirm_host_keys is None:
             return targets
         unknown_machines = asyncio.run(self._fetch_unknown_host_keys(targets))
         if not unknown_machines or not self.confirm_host_keys(list(unknown_machines.values())):
             return targets
+        try:
+            for name, target in unknown_machines.items():
+                self.accepted_host_keys.save_key(recorded_machines[name], target.machine.host_key)
+        except OSError as error:
+            self.reporter.report_notice(
+                f"warning: cannot save the accepted host keys in {self.accepted_host_keys.path} ({error.strerror})"
+            )
         return [unknown_machines.get(target.name, target) for target in targets]
 
     async def _fetch_unknown_host_keys(self, targets: Sequence[NamedMachine]) -> dict[str, NamedMachine]:

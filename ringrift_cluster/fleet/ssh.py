@@ -21,6 +21,7 @@ from executors.drivers.ssh.login import (
     UntrustedHost,
     can_verify_host_key,
     fetch_host_key,
+    find_known_hosts_entries,
     get_connection_exception_types,
     get_message_or_exception_name,
     log_in,
@@ -124,6 +125,23 @@ async def fetch_host_key_if_unknown(machine: Machine, access: SshAccessOptions) 
     return ""
 
 
+def _explain_untrusted_host_key(name: str, target: SshTarget, error: UntrustedHost) -> str:
+    """Describe a new or changed host key, and the steps that make a command trust it."""
+    if target.host_key:
+        return f"{error}, then repeat the command with `--forget-host-key {shlex.quote(name)} --accept-new`"
+    removals = [
+        f"`{shlex.join(['ssh-keygen', '-f', str(path), '-R', host])}`"
+        for path, host in find_known_hosts_entries(target).items()
+    ]
+    if removals:
+        return (
+            f"{target.address}: the host key has changed and no longer matches known_hosts; verify that this is the "
+            f"right machine, remove the old key with {' and '.join(removals)}, then repeat the command with "
+            "--accept-new"
+        )
+    return f"{error}, then trust its host key with --accept-new"
+
+
 class MachineConnection(Protocol):
     """A connection that sends requests to a machine. See `SshMachineConnection`."""
 
@@ -169,10 +187,10 @@ class SshMachineConnection:
         for target in targets:
             try:
                 return cls(await log_in(target), name, root, access.python, report_progress)
+            except RevokedKey as error:
+                raise MachineFailed(str(error)) from error
             except UntrustedHost as error:
-                is_new = not isinstance(error, RevokedKey) and not can_verify_host_key(target)
-                hint = ", then trust its host key with --accept-new" if is_new else ""
-                raise MachineFailed(f"{error}{hint}") from error
+                raise MachineFailed(_explain_untrusted_host_key(name, target, error)) from error
             except HostUnreachable as error:
                 if target is targets[-1]:
                     raise MachineFailed(str(error)) from error

@@ -30,6 +30,8 @@ CONNECT_TIMEOUT_S = 20.0
 #: A longer chain of jump hosts is treated as a cycle.
 MAX_JUMPS = 10
 DEFAULT_KEY = "~/.ssh/id_ed25519"
+#: Host key algorithms, in the order in which OpenSSH prefers them.
+_HOST_KEY_ALGORITHMS = "ssh-ed25519,ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,rsa-sha2-512"
 #: Extracts the address and port from an asyncio connection error.
 _ENDPOINT_PATTERN = re.compile(r"\('([^']+)', (\d+)")
 _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s+AAAA\S+")
@@ -124,6 +126,9 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
                 passphrase=reject_encrypted_key,
                 ignore_encrypted=True,
                 known_hosts=find_trusted_host_keys,
+                # The types of the trusted keys come first. Without the other types, a server whose key type has
+                # changed would close the connection instead of presenting its new key.
+                server_host_key_algs=_unless_configured(host_config, f"+{_HOST_KEY_ALGORITHMS}"),
                 x509_trusted_certs=None,
                 preferred_auth="publickey",
                 agent_forwarding=False,
@@ -140,6 +145,11 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
         if not isinstance(error, get_connection_exception_types()) or isinstance(error, HostUnreachable):
             raise
         raise _build_login_error(target, destination, error, encrypted_keys) from error
+
+
+def _unless_configured(host_config: HostConfig, host_key_algorithms: str) -> str | tuple[()]:
+    """Return the host key algorithms, or the asyncssh default if the SSH configuration selects the algorithms."""
+    return () if host_config.options.config.get("HostKeyAlgorithms") else host_key_algorithms
 
 
 def _build_login_error(
@@ -161,8 +171,10 @@ def _build_login_error(
             f"{destination}: the host key is marked as revoked in {target.known_hosts}; "
             "generate a new key on that machine"
         )
-    problem = "the pinned key" if target.host_key else f"in {target.known_hosts or 'any known_hosts file'}"
-    return UntrustedHost(f"{destination}: the host key is not {problem}; verify that this is the right machine")
+    problem = f"is not in {target.known_hosts or 'any known_hosts file'}"
+    if target.host_key:
+        problem = "has changed and no longer matches the pinned key"
+    return UntrustedHost(f"{destination}: the host key {problem}; verify that this is the right machine")
 
 
 def _describe_login_error(error: Exception) -> str:
@@ -248,12 +260,24 @@ def _check_key_permissions(path: Path, destination: str) -> None:
 
 def can_verify_host_key(target: SshTarget) -> bool:
     """Return whether a pinned key, trusted key or certificate authority is available to verify the host."""
+    return bool(find_known_hosts_entries(target) or target.host_key)
+
+
+def find_known_hosts_entries(target: SshTarget) -> dict[Path, str]:
+    """Return the known_hosts files that have a key or an authority for the host, each with its name for the host."""
     host_config = _resolve_ssh_config_for_target(target)
     options = host_config.options
+    host = options.host_key_alias or options.host
     port = options.port if options.port != PORT else None
-    known_keys = known_hosts.read_known_hosts_files(target.known_hosts, *host_config.known_hosts_files)
-    trusted, authorities, _ = known_keys.find_keys_for_host(options.host_key_alias or options.host, port=port)
-    return bool(target.host_key or trusted or authorities)
+    entries = {}
+    for path in filter(None, (target.known_hosts, *host_config.known_hosts_files)):
+        known_keys = known_hosts.read_known_hosts_files(path)
+        keys = known_keys.find_keys_for_host(host, port=port)[:2]
+        if any(keys):
+            # An entry without a port applies if no entry has the port.
+            has_port = keys != known_keys.find_keys_for_host(host)[:2]
+            entries[path] = f"[{host}]:{port}" if has_port else host
+    return entries
 
 
 def resolve_host_name(target: SshTarget) -> str:
@@ -275,6 +299,7 @@ async def fetch_host_key(target: SshTarget) -> str:
                 options=configured.options,
                 config=None,
                 tunnel=cast("Any", tunnel),
+                server_host_key_algs=_unless_configured(configured, f"^{_HOST_KEY_ALGORITHMS}"),
             )
     except HostUnreachable:
         raise

@@ -14,6 +14,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.config.members import SettingsError, is_loopback
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.join_line import format_join_shell_command
@@ -83,7 +84,7 @@ def print_join_command(
         call.emit(JoinCommand(token.name, value, line), lambda _: ())
         return
     click.echo("\n".join(f"{variable}={text}" for variable, text in variables.items()) if env else line)
-    click.echo(
+    print_text(
         f"This secret expires in {format_duration(int(lifetime_s * 1000))}. To revoke it and its nodes, run"
         f" `ringrift-node cluster tokens revoke {token.name} --nodes`.",
         err=True,

@@ -13,6 +13,7 @@ import msgspec
 from ringrift_cluster.cli.render.format import escape_control_characters
 from ringrift_cluster.cli.render.live_area import LIVE_AREA
 from ringrift_cluster.cli.render.styles import copy_styles, encode_styles, should_use_color
+from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.cli.render.table import Printable, wrap_text
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def print_text(text: str, *, err: bool = False) -> None:
 
     Only the first line is wrapped to the terminal width, because later lines contain JSON or program errors.
     """
-    text = escape_control_characters(text, "\n")
+    text = escape_control_characters(add_given_options(text), "\n")
     first, *more = text.split("\n", 1)
     indent = " " * (len(first) - len(first.lstrip()) + 2)
     wrapped = wrap_text(first, get_output_width(sys.stderr if err else sys.stdout), indent)

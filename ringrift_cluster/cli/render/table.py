@@ -21,6 +21,7 @@ from ringrift_cluster.cli.render.format import (
 )
 from ringrift_cluster.cli.render.shorten import measure_display_width, shorten_ids, shorten_text
 from ringrift_cluster.cli.render.styles import Style, Styled, copy_styles, join_styled, style_state, style_text
+from ringrift_cluster.cli.render.suggested_commands import BARE_COMMAND, add_given_options
 from statemachine.types import is_valid_id
 
 #: Maps a column name to a function that computes the cell value from a row.
@@ -183,12 +184,12 @@ Printable = str | Table | Fields
 
 
 def wrap_text(text: str, width: int, indent: str = "") -> str:
-    """Wrap text at word boundaries. Commands in backquotes are not split, so that they can be copied."""
+    """Wrap text at word boundaries. Commands are not split, so that they can be copied."""
     if len(text) <= width:
         return text
     from textwrap import fill
 
-    protected_text = re.sub("`[^`]+`", lambda command: command[0].replace(" ", "\u00a0"), text)
+    protected_text = re.sub(f"`[^`]+`|{BARE_COMMAND}", lambda command: command[0].replace(" ", "\u00a0"), text)
     lines = fill(protected_text, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return lines.replace("\u00a0", " ")
 
@@ -205,7 +206,7 @@ def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
         case None:
             return ""
         case str():
-            return escape_to_one_line(value)
+            return escape_to_one_line(add_given_options(value, only_in_backquotes=True))
         case dict():
             return format_key_values(value)
         case list() | tuple():

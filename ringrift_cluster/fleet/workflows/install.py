@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from msgspec import structs
 
@@ -78,6 +79,8 @@ def record_in_inventory(
         if entry is None or entry.machine != machine:
             changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
     _update_inventory_with_retries(client, changes)
+    with suppress(OSError):  # An entry that remains still has the right key.
+        runner.accepted_host_keys.mark_as_recorded([target for target in targets if target.name in installed])
 
 
 def _update_inventory_with_retries(client: Client, changes: list[MachineChange]) -> None:

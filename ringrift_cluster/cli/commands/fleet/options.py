@@ -55,7 +55,7 @@ class SshOptions:
     accept_new: AcceptNew = False
     forget_host_key: Annotated[
         list[str] | None,
-        Option(help="Ignore the host key that the inventory has for this reinstalled machine. May be repeated."),
+        Option(help="Forget the recorded SSH host key of this machine, because the key has changed. May be repeated."),
     ] = None
 
     def __enter__(self) -> Self:
@@ -68,11 +68,14 @@ class SshOptions:
         """Build a runner that logs in with these options and prints to the terminal."""
         # Imported here because the commands that do not log in should not load the SSH modules.
         from ringrift_cluster.cli.commands.fleet import terminal
+        from ringrift_cluster.client.defaults import SavedClusterDirectory
+        from ringrift_cluster.fleet.accepted_host_keys import AcceptedHostKeys
         from ringrift_cluster.fleet.runner import MAX_PARALLEL, MachineRunner
 
         return MachineRunner(
             access=terminal.build_ssh_access(self.folder, self.python, self.key_file),
             reporter=terminal.TerminalReporter(as_json),
+            accepted_host_keys=AcceptedHostKeys(SavedClusterDirectory.for_current_user().accepted_host_keys_path),
             confirm_host_keys=terminal.make_host_key_prompt(accept_new=self.accept_new),
             reinstalled_names=self.forget_host_key or (),
             max_parallel=max_parallel or MAX_PARALLEL,

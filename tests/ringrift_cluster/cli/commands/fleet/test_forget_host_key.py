@@ -182,6 +182,23 @@ def test_update_ignores_the_old_key_of_only_the_named_machine(fleet: Reinstalled
     assert set(fleet.read_recorded_keys().values()) == {OLD_KEY}
 
 
+def test_later_commands_trust_an_accepted_key_that_the_inventory_lacks(fleet: ReinstalledFleet) -> None:
+    fleet.run_command("start", "gpu-1", "--accept-new", "--forget-host-key", "gpu-1")
+    fleet.run_command("start", "gpu-1")
+    fleet.run_command("start", "gpu-2", code=1)
+    fleet.run_command("start", "gpu-1=me@127.0.0.2", code=1)
+    fleet.run_command("install", "gpu-1")
+    assert fleet.read_recorded_keys()["gpu-1"] == NEW_KEY
+
+
+def test_the_key_of_a_new_machine_is_kept_until_the_inventory_has_it(fleet: ReinstalledFleet) -> None:
+    machine = "gpu-3=me@127.0.0.1"
+    fleet.run_command("start", machine, "--accept-new")
+    fleet.run_command("install", machine)
+    fleet.run_command("remove", "gpu-3")
+    fleet.run_command("install", machine, code=1)
+
+
 def test_create_refuses_to_forget_the_key_of_an_installed_voter(fleet: ReinstalledFleet) -> None:
     fleet.run_command("create", "a=me@127.0.0.1")
     output = fleet.run_command("create", "a=me@127.0.0.1", "--accept-new", "--forget-host-key", "a", code=2)
