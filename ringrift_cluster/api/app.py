@@ -44,7 +44,7 @@ TAGS = {
     "probes": "Liveness and readiness probes.",
     "metrics": "Prometheus metrics.",
     "jobs": "Executions of work items. Each job has one node, one fencing token and one outcome.",
-    "search": "Tables of jobs, work items and nodes, with filters, text search, sorting and paging.",
+    "search": "Tables of jobs, work items, nodes and models, with filters, text search, sorting and paging.",
     "schedule": "Scheduling shares, priorities and measured speeds, which decide what runs next and where.",
     "elo": "Elo ratings of models and baselines, computed from integer match results.",
     "models": "Trained models: candidates, champions and former champions.",

@@ -5,11 +5,9 @@ const NODE_FACTS_DEFAULTS = {
 };
 const GPU_DEFAULTS = { name: "", memory_bytes: 0, fault: "", busy_percent: 0, temperature_c: 0, foreign_bytes: 0 };
 const WORK_SPEC_DEFAULTS = { config: "", template: "", params: {}, inputs: [], priority: 50 };
-const EVIDENCE_DEFAULTS = { games: 0, llr_milli: 0, note: "" };
 
 export const withPeerDefaults = (peer) => {
   const facts = { ...NODE_FACTS_DEFAULTS, ...peer.facts };
   return { ...peer, facts: { ...facts, gpus: facts.gpus.map((gpu) => ({ ...GPU_DEFAULTS, ...gpu })) } };
 };
 export const withWorkDefaults = (item) => ({ ...item, spec: { ...WORK_SPEC_DEFAULTS, ...item.spec } });
-export const withModelDefaults = (model) => ({ ...model, evidence: model.evidence && { ...EVIDENCE_DEFAULTS, ...model.evidence } });

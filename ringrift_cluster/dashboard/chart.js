@@ -1,8 +1,8 @@
-// SVG charts: line charts with confidence bands, sparklines, and bars for SPRT progress and Elo intervals.
+// SVG charts: line charts with confidence bands, sparklines, and a bar for SPRT progress.
 
 import { h, svg } from "./dom.js";
 import { TIME_AXIS, valueTicks } from "./axes.js";
-import { formatEloDifference, number, signed } from "./text.js";
+import { number, signed } from "./text.js";
 
 export { GAMES_AXIS, STEP_AXIS } from "./axes.js";
 
@@ -242,18 +242,4 @@ export function sprtBar({ llr, lower, upper }) {
     svg("line", { class: "zero", x1: x(0), x2: x(0), y1: 3, y2: 11 }),
     svg("line", { class: "done", x1: x(0), x2: markerX, y1: 7, y2: 7 }),
     svg("circle", { cx: markerX, cy: 7, r: 4 }));
-}
-
-/** Draw an Elo difference and its confidence interval on an axis that is centered on zero. */
-export function intervalBar(estimate) {
-  const { elo, elo_low: low, elo_high: high } = estimate;
-  const extent = Math.max(Math.abs(low), Math.abs(high), 50);
-  const x = scale(-extent, extent, 6, 314);
-  const description = formatEloDifference(estimate);
-  return svg("svg", { class: "range-bar", viewBox: "0 0 320 14", preserveAspectRatio: "none", role: "img", "aria-label": description },
-    svg("title", null, description),
-    svg("line", { class: "track", x1: 6, x2: 314, y1: 7, y2: 7 }),
-    svg("line", { class: "zero", x1: x(0), x2: x(0), y1: 2, y2: 12 }),
-    svg("line", { class: "done", x1: x(low), x2: x(high), y1: 7, y2: 7 }),
-    svg("circle", { cx: x(elo), cy: 7, r: 4 }));
 }

@@ -7,8 +7,8 @@ import { definitionList } from "./widgets.js";
 const formatCommit = (commit) => commit.replace(/^([0-9a-f]{10})[0-9a-f]*/, "$1");
 
 /** Render a test's conditions under a heading with the tag `headingTag`. `conditions` is null if none were recorded. */
-export function conditionsSection(conditions, headingTag) {
-  const section = (body) => h("section", { id: "conditions", class: "part" }, h(headingTag, null, "Conditions"), body);
+export function conditionsSection(conditions, headingTag, className) {
+  const section = (body) => h("section", { id: "conditions", class: className }, h(headingTag, null, "Conditions"), body);
   if (!conditions) return section(h("p", { class: "empty" }, "The conditions of this test were not recorded."));
   const { params, overridden, template, version, commit, harness, needs, command } = conditions;
   // The API omits the needs that have their default values.
@@ -17,8 +17,8 @@ export function conditionsSection(conditions, headingTag) {
   return section(definitionList([
     ...paramRows,
     ["Referee", join([`template ${template}`, version && `version ${version.slice(0, 12)}`, commit && `commit ${formatCommit(commit)}`])],
-    ["Command", h("code", null, command.join(" "))],
     ["Default search settings", harness],
     ["Resources per job", join([pluralize(cpuSlots, "CPU slot"), gpus && pluralize(gpus, "GPU"), ...labels])],
+    ["Command", h("code", null, command.join(" "))],
   ]));
 }

@@ -3,9 +3,10 @@
 import { h, render } from "./dom.js";
 import { branchActionDialog, startBranchDialog } from "./branch_actions.js";
 import { transferDialog } from "./cluster.js";
-import { cancelTestDialog } from "./tests.js";
+import { newTestDialog, startTournamentDialog, testDialog } from "./test_form.js";
+import { cancelTestDialog } from "./test_page.js";
 import { tournamentDialog } from "./tournament.js";
-import { keepDialog, promoteDialog, startTournamentDialog, testDialog } from "./model_actions.js";
+import { keepDialog, promoteDialog } from "./model_actions.js";
 import { configPauseDialog, dismissDialog, drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
 import { historyDialog } from "./history.js";
 import { decodeName, post, read, token } from "./api.js";
@@ -94,7 +95,7 @@ async function pauseDialog() {
 
 const DIALOGS = {
   branch: branchActionDialog, "start-branch": startBranchDialog, dismiss: dismissDialog, drain: drainDialog, work: workDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
-  "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, "pause-config": configPauseDialog, transfer: transferDialog, token: tokenDialog,
+  "new-test": newTestDialog, "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, "pause-config": configPauseDialog, transfer: transferDialog, token: tokenDialog,
 };
 
 /** Show the dialog that the URL selects, or close the dialog if the URL selects none. */

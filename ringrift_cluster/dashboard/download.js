@@ -38,4 +38,4 @@ export function downloadButton(path, fileName, label, readSuffix = () => "") {
 export const formatSuffix = (name) => /(\.[a-z][^./]*)?\.(gz|bz2|xz|zst|tar)$|\.[^./]+$/i.exec(name)?.[0] ?? "";
 
 export const artifactButton = (digest, fileName, label, readSuffix) => downloadButton(`artifacts/${digest}?bring=true`, fileName, label, readSuffix);
-export const modelButton = (digest, label) => artifactButton(digest, digest.slice(0, 12), label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));
+export const modelButton = (digest, label, fileName = digest.slice(0, 12)) => artifactButton(digest, fileName, label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));

@@ -1,8 +1,8 @@
-// The panel that lists tournaments and parameter searches, and descriptions of A/B tests.
+// The panel that lists tournaments and parameter searches.
 
 import { h } from "./dom.js";
 import { store } from "./polling.js";
-import { formatEloDifference, join, number, pluralize, shortenDigests } from "./text.js";
+import { number, pluralize, shortenDigests } from "./text.js";
 import { tournamentTitle } from "./tournament.js";
 
 const statusLabel = ({ status }) => h("span", { class: `end verdict ${status}` }, status);
@@ -12,22 +12,6 @@ const tournamentItem = (tournament) => listItem(tournament.tournament_id,
   h("a", { href: `#tournament/${encodeURIComponent(tournament.tournament_id)}` }, tournamentTitle(tournament)),
   pluralize(tournament.players, "player"),
   tournament.winner ? h("span", { class: "end" }, h("strong", null, shortenDigests(tournament.winner_name)), " won") : statusLabel(tournament));
-
-const playerName = (abTest, player) => abTest.names[player] ?? shortenDigests(player);
-
-export const abTestTitle = (abTest) => `${playerName(abTest, abTest.a)} against ${playerName(abTest, abTest.b)}`;
-
-/** Return a link to an A/B test, labeled with its two players. */
-export const abTestLink = (abTest) => h("a", { href: `#abtest/${encodeURIComponent(abTest.test_id)}` }, abTestTitle(abTest));
-
-/** Describe the current result of an A/B test. */
-export function describeAbTest(abTest) {
-  if (!abTest.games) return `no games have finished yet (${number(abTest.target_games)} planned)`;
-  const leader = abTest.elo_low > 0 ? abTest.a : abTest.elo_high < 0 ? abTest.b : "";
-  const summary = abTest.winner && abTest.sprt?.method === "one-sided" ? `${abTest.winner === abTest.a ? "H1" : "H0"} accepted`
-    : abTest.winner ? `${playerName(abTest, abTest.winner)} is stronger` : leader ? `${playerName(abTest, leader)} is ahead` : "inconclusive";
-  return `${summary} after ${pluralize(abTest.games, "game")}: ${formatEloDifference(abTest)} for ${playerName(abTest, abTest.a)}`;
-}
 
 function describeFitness({ best, estimate, waits_for: waitsFor }) {
   if (waitsFor && !best) return "waits for results from outside the cluster";

@@ -5,12 +5,14 @@ import { h, render } from "./dom.js";
 import { POLL_INTERVAL_MS, failedSources, poll, store, withCommonSources } from "./polling.js";
 import { branches } from "./branches.js";
 import { cluster } from "./cluster.js";
+import { compare } from "./compare.js";
 import { config } from "./config.js";
 import { curves } from "./curves.js";
 import { games } from "./games.js";
 import { job } from "./job.js";
 import { items, jobs } from "./jobs.js";
 import { model } from "./model.js";
+import { models } from "./models.js";
 import { collectAlerts } from "./alerts.js";
 import { node } from "./node.js";
 import { nodes } from "./nodes.js";
@@ -18,7 +20,8 @@ import { play } from "./play.js";
 import { queue } from "./queue.js";
 import { outageBanner } from "./outage_banner.js";
 import { strength } from "./strength.js";
-import { abtest, gating, tests } from "./tests.js";
+import { testPage } from "./test_page.js";
+import { tests } from "./tests.js";
 import { openDialog } from "./dialog.js";
 import { formatTime, number, pluralize } from "./text.js";
 
@@ -29,7 +32,7 @@ import { formatTime, number, pluralize } from "./text.js";
  * `sources` returns the shared data sources to poll, `load(name, params)` fetches data that only this view uses, and
  * `draw(name, data, params)` renders the view. `pollIntervalMs(data)` can shorten the polling interval.
  */
-const VIEWS = { strength, curves, branches, tests, games, queue, jobs, nodes, cluster, config, model, node, play, job, items, abtest, gating };
+const VIEWS = { strength, models, curves, branches, tests, games, queue, jobs, nodes, cluster, config, model, compare, node, play, job, items, abtest: testPage, gating: testPage };
 /** The view names that earlier releases used in URLs. */
 const FORMER_NAMES = { machines: "nodes" };
 const THEMES = [undefined, "light", "dark"];

@@ -1,25 +1,28 @@
-// The view of one model: its provenance, match results, gating matches, A/B tests and self-play games.
+// The view of one model: its rating, provenance, match results, training curves, tests and self-play games.
 
 import { h, table } from "./dom.js";
+import { withParams } from "./address.js";
 import { recordPath } from "./api.js";
-import { withModelDefaults } from "./api_defaults.js";
+import { parentGame } from "./branch_groups.js";
 import { isRollback } from "./champions.js";
-import { intervalBar, sprtBar } from "./chart.js";
+import { PER_JOB_PARAMS } from "./compare.js";
 import { formatCost, hasPrice } from "./cost.js";
-import { modelButton } from "./download.js";
-import { abTestLink, describeAbTest } from "./experiments.js";
-import { describeMatch, gatingLink } from "./gauntlets.js";
-import { hasScope, readCached, toLocalTime } from "./polling.js";
-import { describeFaults, verdictLabel } from "./reviews.js";
-import { capitalize, formatBytes, formatDuration, formatEloDifference, formatList, formatRating, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatScore, keyFigures } from "./elo_bars.js";
+import { workLink } from "./job_names.js";
+import { matchResults } from "./match_results.js";
+import { lossSection, readTrainingRun } from "./model_losses.js";
+import { breadcrumbs, compareAddress, modelActions, modelBadges, modelLink, modelsAddress, ratingFigure, readModelRows } from "./model_widgets.js";
+import { readCached, store, toLocalTime } from "./polling.js";
+import { testAddress, testsCard } from "./test_table.js";
+import { capitalize, formatBytes, formatDuration, formatList, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { ago } from "./widgets.js";
 
 const MAX_ANCESTORS = 5;
 const MAX_GAME_FILES = 8;
-// Parameters that differ for every training job, and so are not reported as changes.
-const PER_JOB_PARAMS = ["seed", "games_seen"];
+const MAX_TESTS = 10;
 
-const link = (digest, title) => h("a", { href: `#model/${digest}` }, title);
 const modelName = (model) => `g${model.generation}`;
+const relativeName = (model, config) => (model.config === config ? modelName(model) : `${model.config}/${modelName(model)}`);
 
 /** Return a model's ancestors with their derivations, starting with its parent. */
 async function readAncestors(parent) {
@@ -31,14 +34,6 @@ async function readAncestors(parent) {
     parent = ancestor.model.parent;
   }
   return ancestors;
-}
-
-function describeStatus(model) {
-  const { status, evidence } = model;
-  const statusText = {
-    champion: `champion since ${formatTime(toLocalTime(model.promoted_at_ms))}`, former: "former champion", rejected: "rejected", candidate: "awaiting gating match",
-  }[status] ?? status;
-  return capitalize(join([statusText, evidence?.note, model.kept && "pinned", `created ${formatTime(toLocalTime(model.created_at_ms))}`]));
 }
 
 /** Render the training parameters, and list those that differ from the parent model's. */
@@ -81,7 +76,8 @@ function provenance({ model, derivation, names, missing, periods }, parents, fil
   const commit = derivation?.commit ?? "";
   const lineage = [...parents].reverse();
   return h("dl", null, [
-    ["Lineage", lineage.length > 0 && h("ul", { class: "line-of-models" }, lineage.map((ancestor) => h("li", null, link(ancestor.model.digest, modelName(ancestor.model)))), h("li", null, h("strong", null, modelName(model))))],
+    ["Origin", !model.work && "imported"],
+    ["Lineage", lineage.length > 0 && h("ul", { class: "line-of-models" }, lineage.map((ancestor) => h("li", null, modelLink(ancestor.model.digest, relativeName(ancestor.model, model.config)))), h("li", null, h("strong", null, modelName(model))))],
     ["Champion", periods.length > 0 && periods.map((period) => h("div", null, describePeriod(period, model)))],
     ["Training data", derivation && describeTrainingData(derivation, model.created_at_ms, names)],
     ["Parameters", derivation && trainingParameters(derivation, parents[0])],
@@ -89,71 +85,60 @@ function provenance({ model, derivation, names, missing, periods }, parents, fil
     ["Trained on", derivation && join([derivation.node, !derivation.device.includes(derivation.node) && derivation.device])],
     ["Machine time", derivation?.cost.machine_ms > 0 && formatDuration(derivation.cost.machine_ms)],
     ["Cost", derivation && describeCost(derivation)],
-    ["Work item", model.work && h("a", { href: `#work/${encodeURIComponent(model.work)}` }, model.work)],
+    ["Work item", model.work && workLink(model.work)],
     ["File", [h("code", null, model.digest.slice(0, 12)), file ? ` ${formatBytes(file.artifact.size_bytes)}, on ${formatList(file.holders.map(([node]) => node)) || "no reachable node"}` : " (deleted)"]],
     ["Reproducible", missing && `no: ${missing}`],
   ].filter(([, value]) => value).map(([title, value]) => [h("dt", null, title), h("dd", null, value)]));
 }
 
-function opponentLabel(result, names) {
-  const [digest, engine] = result.player.split("@");
-  return /^[0-9a-f]{64}$/.test(digest) ? [link(digest, names[digest] ?? shortenDigests(digest)), engine && h("span", { class: "dim" }, engine)] : result.player;
+function summaryCard(row) {
+  const { gating, parent, note } = row;
+  return h("section", { id: "summary", class: "card", "aria-label": "Summary" },
+    keyFigures([
+      ratingFigure(row),
+      gating && ["Gating test", h("a", { href: testAddress({ ...gating, kind: "gating" }) }, gating.result), `${formatScore(gating)} against ${gating.opponent}`],
+      parent && ["Parent", modelLink(parent, row.parent_name)],
+      ["Created", ago(row.created_at_ms), formatTime(toLocalTime(row.created_at_ms))],
+    ]),
+    note && h("p", { class: "more" }, capitalize(note)));
 }
 
-const matchTable = (opponents, names) => table(["Opponent", "Won–drawn–lost", "Elo difference"], opponents.map((result) => [
-  opponentLabel(result, names), `${result.won}–${result.drawn}–${result.lost}`,
-  [intervalBar(result), h("span", { class: "dim" }, formatEloDifference(result))],
-]));
-
-function testsSection(model, { gauntlets, readings, names, reviews }, abTests) {
-  const gatingMatches = gauntlets.filter(({ spec }) => spec.candidate === model.digest);
-  const modelAbTests = abTests.filter((abTest) => [abTest.a, abTest.b].some((player) => player.startsWith(model.digest)));
-  if (!gatingMatches.length && !modelAbTests.length) return null;
-  return h("section", { id: "trials" }, h("h2", null, "Gating matches and A/B tests"), h("ul", { class: "running-tests" },
-    gatingMatches.map((match) => h("li", { key: match.spec.gauntlet }, h("p", null, gatingLink(match, names), " ", verdictLabel(match)),
-      sprtBar(readings[match.spec.gauntlet]), h("p", { class: "dim" }, join([describeMatch(match, readings[match.spec.gauntlet]), describeFaults(reviews?.[match.spec.gauntlet].faults)])))),
-    modelAbTests.map((abTest) => h("li", { key: abTest.test_id }, h("p", null, abTestLink(abTest), " ", verdictLabel(abTest)),
-      abTest.games > 0 && intervalBar(abTest), h("p", { class: "dim" }, join([describeAbTest(abTest), describeFaults(abTest.review?.faults)]))))));
+function gamesCard(config, files) {
+  return h("section", { id: "self-play", class: "card" }, h("h2", null, "Self-play games"), h("div", { class: "actions" }, files.slice(0, MAX_GAME_FILES).map((file) =>
+    h("a", { class: "button", href: `#games/${encodeURIComponent(config)}/${file.file}/1` }, pluralize(file.games, "game"), h("span", { class: "dim" }, ` ${formatTime(toLocalTime(file.created_at_ms))}`)))));
 }
 
 export const model = {
-  parentView: "strength",
+  parentView: "models",
   sources: () => [],
   async load(name) {
     const slashIndex = name.lastIndexOf("/");
-    const config = encodeURIComponent(name.slice(0, Math.max(slashIndex, 0)));
-    const details = await readCached(`${recordPath("models", name.slice(slashIndex + 1))}?config=${config}`, 8);
-    const model = withModelDefaults(details.model);
-    const encodedConfig = encodeURIComponent(model.config);
-    const [ratings, tests, abTests, games, file, parents] = await Promise.all([
-      readCached(`elo/history?config=${encodedConfig}&model=${model.digest}`, 20).catch(() => null),
-      readCached(`gauntlet/results?config=${encodedConfig}&limit=100`, 8),
-      readCached(`abtest/list?config=${encodedConfig}&limit=20`, 8).catch(() => ({ tests: [] })),
-      readCached(`games?config=${encodedConfig}&limit=100`, 60).catch(() => ({ files: [] })),
-      readCached(`${recordPath("artifacts", model.digest)}/info`, 60).catch(() => null),
-      readAncestors(model.parent),
+    const details = await readCached(withParams(recordPath("models", name.slice(slashIndex + 1)), { config: name.slice(0, Math.max(slashIndex, 0)) }), 8);
+    const { digest, config, parent } = details.model;
+    const [[row], tests, games, file, parents, run] = await Promise.all([
+      readModelRows([digest], config),
+      readCached(withParams("tests", { models: digest, limit: MAX_TESTS }), 8),
+      readCached(withParams("games", { config, limit: 100 }), 60).catch(() => ({ files: [] })),
+      readCached(`${recordPath("artifacts", digest)}/info`, 60).catch(() => null),
+      readAncestors(parent),
+      readTrainingRun(details.model),
     ]);
-    return { details: { ...details, model }, rating: ratings?.configs[model.config]?.find((rating) => rating.games), tests, abTests, games, file, parents };
+    return { details, row, tests, games, file, parents, run };
   },
-  draw(_, { details, rating, tests, abTests, games, file, parents }) {
-    const { model, names, opponents = [] } = details;
-    const title = `${model.config} ${modelName(model)}`;
+  draw(_, { details, row, tests, games, file, parents, run }) {
+    const { model, names, opponents } = details;
     const gameFiles = games.files.filter((gameFile) => gameFile.model === modelName(model));
-    const actionLink = (kind, text) => h("a", { class: "button", href: `#${kind}/${model.digest}` }, text);
     return [
-      h("header", { class: "view-header" }, h("h1", null, rating ? `${title}: ${formatRating(rating)} Elo (95 % CI)` : `${title} is not rated yet`),
-        h("div", { class: "actions" }, file && h("a", { class: "button", href: `#play/${encodeURIComponent(model.config)}/${modelName(model)}` }, "Play against this model"),
-          file && modelButton(model.digest, "Download"),
-          hasScope("submit") && file && actionLink("test", "Test …"),
-          hasScope("admin") && model.status !== "champion" && actionLink("promote", model.status === "former" ? "Restore as champion …" : "Promote …"),
-          hasScope("admin") && file && actionLink("keep", model.kept ? "Unpin …" : "Pin …"))),
-      h("p", { class: "dim" }, h("a", { href: `#config/${encodeURIComponent(model.config)}` }, `All models of ${model.config}`), " · ", describeStatus(model)),
-      h("div", { class: "two" },
-        h("section", { id: "origin" }, h("h2", null, "Provenance"), provenance(details, parents, file)),
-        h("section", { id: "matches" }, h("h2", null, opponents.length ? "Match results" : "No matches yet"), opponents.length > 0 && matchTable(opponents, names))),
-      testsSection(model, tests, abTests.tests),
-      gameFiles.length > 0 && h("section", { class: "part" }, h("h2", null, "Self-play games"), h("ul", { class: "next" }, gameFiles.slice(0, MAX_GAME_FILES).map((gameFile) => h("li", null,
-        h("a", { href: `#games/${encodeURIComponent(model.config)}/${gameFile.file}/1` }, pluralize(gameFile.games, "game")), h("span", { class: "dim" }, formatTime(toLocalTime(gameFile.created_at_ms))))))),
+      breadcrumbs([["#models", "Models"], [modelsAddress(model.config), model.config]]),
+      h("header", { class: "view-header" }, h("h1", null, `${model.config} ${row.name} `, modelBadges(row)),
+        h("div", { class: "actions" }, h("a", { key: "compare", class: "button", href: compareAddress(parentGame(model.config, store.status.branches), model.digest) }, "Compare"), modelActions(row))),
+      summaryCard(row),
+      h("div", { class: "card-pair" },
+        h("section", { id: "matches", class: "card" }, h("h2", null, "Match results"), opponents.length ? matchResults(opponents, names) : h("p", { class: "empty" }, `${row.name} has not played yet.`)),
+        h("section", { id: "origin", class: "card" }, h("h2", null, "Provenance"), provenance(details, parents, file))),
+      tests.tests.length > 0 && testsCard("Tests", tests.tests, tests.next && withParams("#tests", { models: model.digest })),
+      !row.imported && lossSection([{ ...run, name: row.name }]),
+      gameFiles.length > 0 && gamesCard(model.config, gameFiles),
     ];
   },
 };

@@ -1,24 +1,15 @@
 // Shows the crashes, time losses, nodes and opening book behind the result of an A/B test or a gating match.
 
 import { h, table } from "./dom.js";
+import { badge } from "./badges.js";
 import { join, number, pluralize } from "./text.js";
 import { link, scrollable } from "./widgets.js";
 
-export const firstLine = (text) => (text ?? "").split("\n")[0];
-
-export const verdictLabel = ({ status, review }) => (review?.is_status_withdrawn ? h("span", { class: "verdict bad" }, `${status} (withdrawn)`) : h("span", { class: `verdict ${status}` }, status));
-
 /** Render both players' counts of one kind of fault, which is "crashes" or "time_losses". */
 export function faultCounts(faults, kind) {
-  if (!faults) return h("span", { class: "dim" }, "not reported");
+  if (!faults) return h("span", { class: "unreported", title: "not reported" }, "–");
   const counts = [faults[`${kind}_a`], faults[`${kind}_b`]];
   return h("span", { class: counts.some(Boolean) ? "bad" : null }, counts.map(number).join("\u00a0/\u00a0"));
-}
-
-/** Describe the crashes and time losses of both players, or return "" if there were none. */
-export function describeFaults(faults) {
-  const describe = (label, a, b) => (a || b) && `${label} ${number(a)} / ${number(b)}`;
-  return faults ? join([describe("crashes", faults.crashes_a, faults.crashes_b), describe("time losses", faults.time_losses_a, faults.time_losses_b)]) : "";
 }
 
 export const describeBook = ({ size, deterministic, exhausted }) => join([pluralize(size, "opening"), deterministic && "deterministic games", exhausted && "exhausted"]);
@@ -26,19 +17,20 @@ export const describeBook = ({ size, deterministic, exhausted }) => join([plural
 /** Render the rest of the reason for a test's end, such as the end of a build log, and the notes on its result. */
 export function reviewNotes({ reason, notes }) {
   const furtherLines = reason.split("\n").slice(1).join("\n").trimEnd();
-  return h("div", { id: "test-notes", class: "log lead" }, furtherLines && h("pre", { tabindex: 0 }, furtherLines), notes.map((note) => h("p", { class: "warning" }, note)));
+  return h("div", { id: "test-notes", class: "log" }, furtherLines && h("pre", { tabindex: 0 }, furtherLines), notes.map((note) => h("p", { class: "warning" }, note)));
 }
 
-const describeProblem = (row) => join([row.exclusion_reason && `excluded: ${row.exclusion_reason}`, row.failed_jobs && `${pluralize(row.failed_jobs, "job")} failed: ${row.error}`]);
+const describeProblem = (row) => join([row.exclusion_reason, row.failed_jobs && `${pluralize(row.failed_jobs, "job")} failed: ${row.error}`]);
 
 // An excluded node has only voided games, and would otherwise seem to have had no crashes.
 const includeVoidedFaults = ({ faults, voided_faults: voidedFaults }) => faults && Object.fromEntries(Object.entries(faults).map(([name, count]) => [name, count + voidedFaults[name]]));
 
 export function nodesSection({ nodes }) {
   if (!nodes.length) return null;
-  return h("section", { id: "test-nodes", class: "part" }, h("h2", null, "Nodes", h("small", null, "crashes and time losses include voided games")),
+  return h("section", { id: "test-nodes", class: "card" }, h("h2", null, "Nodes", h("small", null, "crashes and time losses include voided games")),
     scrollable("Table of nodes", table(["Node", "Games", "Score", "Crashes", "Time losses", "Voided games", "Problem"], nodes.map((row) => [
       row.node ? link("node", row.node) : "external", number(row.games), row.score === null ? "–" : `${(100 * row.score).toFixed(1)} %`,
-      faultCounts(includeVoidedFaults(row), "crashes"), faultCounts(includeVoidedFaults(row), "time_losses"), number(row.voided_games), h("span", { class: "bad" }, describeProblem(row)),
+      faultCounts(includeVoidedFaults(row), "crashes"), faultCounts(includeVoidedFaults(row), "time_losses"), number(row.voided_games),
+      [row.exclusion_reason && badge("excluded", "excluded", "bad"), " ", describeProblem(row) || "–"],
     ]), [1, 2, 3, 4, 5])));
 }

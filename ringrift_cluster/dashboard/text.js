@@ -62,7 +62,11 @@ export function formatTime(ms) {
 }
 
 // The server clamps Elo differences to this magnitude, so an interval that reaches it is unbounded on that side.
-export const UNBOUNDED_ELO = 2_000;
+const UNBOUNDED_ELO = 2_000;
+// Estimates with a narrower confidence interval are shown with one decimal place, as in the command line.
+const PRECISE_INTERVAL = 20;
+
+export const isFiniteElo = (elo) => Math.round(Math.abs(elo)) < UNBOUNDED_ELO;
 
 /** Return the half-width of the 95 % confidence interval for a standard error. */
 export const margin95 = (stderr) => 1.96 * stderr;
@@ -71,11 +75,24 @@ export const intervalLabel = (confidence = 0.95) => `${Number((100 * confidence)
 /** Format a rating with its 95 % interval, such as "1,022 ± 131". The caller labels the interval. */
 export const formatRating = ({ elo, stderr }) => `${number(elo)} ± ${number(margin95(stderr))}`;
 
+function formatElo(elo, low, high) {
+  const digits = high - low < PRECISE_INTERVAL ? 1 : 0;
+  return signed(Number(elo.toFixed(digits)), digits);
+}
+
+/** Format the estimate of an Elo difference, which is infinite for a score of 0 % or 100 %. */
+export const formatEloEstimate = ({ elo, elo_low: low, elo_high: high }) => (isFiniteElo(elo) ? formatElo(elo, low, high) : elo > 0 ? "+∞" : "−∞");
+
+/** Format the confidence interval of an Elo difference, such as "+127 to +197" or "+378 or more". */
+export function formatEloInterval({ elo_low: low, elo_high: high }) {
+  const [lowText, highText] = [low, high].map((bound) => formatElo(bound, low, high));
+  if (isFiniteElo(low)) return isFiniteElo(high) ? `${lowText} to ${highText}` : `${lowText} or more`;
+  return isFiniteElo(high) ? `${highText} or less` : "unbounded";
+}
+
 /** Format an Elo difference with its labelled confidence interval. */
-export function formatEloDifference({ elo, elo_low: low, elo_high: high, confidence }) {
-  const label = intervalLabel(confidence);
-  if (high >= UNBOUNDED_ELO && low <= -UNBOUNDED_ELO) return "too few games for an Elo estimate";
-  if (high >= UNBOUNDED_ELO) return `at least ${signed(low)} Elo (${label})`;
-  if (low <= -UNBOUNDED_ELO) return `at most ${signed(high)} Elo (${label})`;
-  return `${signed(elo)} Elo (${label}: ${signed(low)} to ${signed(high)})`;
+export function formatEloDifference(estimate) {
+  if (!isFiniteElo(estimate.elo_low) && !isFiniteElo(estimate.elo_high)) return "too few games for an Elo estimate";
+  const [label, interval] = [intervalLabel(estimate.confidence), formatEloInterval(estimate)];
+  return isFiniteElo(estimate.elo) ? `${formatEloEstimate(estimate)} Elo (${label}: ${interval})` : `${interval} Elo (${label})`;
 }

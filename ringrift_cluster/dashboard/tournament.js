@@ -2,8 +2,10 @@
 
 import { h } from "./dom.js";
 import { post, read } from "./api.js";
+import { badge } from "./badges.js";
 import { conditionsSection } from "./conditions.js";
 import { hasScope } from "./polling.js";
+import { describeUnfinishedWork } from "./test_page.js";
 import { join, number, shortenDigests, signed } from "./text.js";
 
 /** Group matches by bracket section and then by round, in playing order. Match "upper-2.1" is in round "upper-2". */
@@ -20,6 +22,7 @@ function matchItem(match, playerName) {
 
 const describePlayerFaults = ({ crashes, time_losses: timeLosses }) => Number.isInteger(crashes) && `crashes: ${number(crashes)}, time losses: ${number(timeLosses)}`;
 
+export const tournamentBadge = ({ status }) => badge(status, status, status === "abandoned" ? "bad" : undefined);
 export const tournamentTitle = ({ config, format, description }) => `${config} ${format}${description ? `: ${description}` : " tournament"}`;
 
 export async function tournamentDialog(id, actionForm) {
@@ -29,7 +32,7 @@ export async function tournamentDialog(id, actionForm) {
     title: tournamentTitle(tournament),
     live: tournament.status === "running",
     body: [
-      h("p", { class: "lead" }, join([id, tournament.status, tournament.winner && `${playerName(tournament.winner)} won`, tournament.reason, `${tournament.matches_done} of ${tournament.matches.filter((match) => match.a !== "" && match.b !== "").length} matches finished`])),
+      h("p", { class: "lead" }, tournamentBadge(tournament), " ", join([tournament.winner && `${playerName(tournament.winner)} won`, tournament.reason, `${tournament.matches_done} of ${tournament.matches.filter((match) => match.a !== "" && match.b !== "").length} matches finished`, id])),
       h("table", null,
         h("thead", null, h("tr", null, ["Rank", "Player", "Points", "Won–drawn–lost", "Elo (95 % CI)"].map((title, n) => h("th", { scope: "col", class: n > 1 ? "number" : null }, title)))),
         h("tbody", null, tournament.standings.map((standing) => h("tr", null,
@@ -41,7 +44,11 @@ export async function tournamentDialog(id, actionForm) {
         h("div", { class: "bracket", tabindex: 0, role: "region", "aria-label": `Matches ${section}` }, columns.map((column) => h("ol", null, column.map((match) => matchItem(match, playerName))))),
       ]),
       conditionsSection(tournament.conditions, "h3"),
-      hasScope("submit") && tournament.status === "running" && actionForm("Cancel", (reason) => post("tournament/cancel", { tournament_id: id, reason }), { danger: true }),
+      hasScope("submit") && tournament.status === "running" && [
+        h("h3", null, "Cancel the tournament"),
+        h("p", null, await describeUnfinishedWork(id), " The tournament ends without a winner. Recorded games still count toward the ratings."),
+        actionForm("Cancel tournament", (reason) => post("tournament/cancel", { tournament_id: id, reason }), { danger: true }),
+      ],
     ],
   };
 }

@@ -29,7 +29,7 @@ export const valueList = (values) => (Object.keys(values).length
 export const tabLinks = (tabs) => h("p", { class: "choices" }, tabs.map(([href, title, isSelected]) => h("a", { class: "button", href, "aria-current": isSelected ? "page" : null }, title)));
 
 /** Return the changes that set a filter and go back to the first page. */
-const filterChange = (name, value) => ({ [name]: value, offset: "", gating_after: "", ab_after: "" });
+const filterChange = (name, value) => ({ [name]: value, offset: "", after: "" });
 
 let typingTimer = 0;
 // A search that is still pending must not be applied to the next view.

@@ -55,6 +55,9 @@ class ModelQuery(View, frozen=True, kw_only=True):
     config: Annotated[
         str, Meta(max_length=64, description="The model's game config. Required if the model name is ambiguous.")
     ] = ""
+    opponent: Annotated[
+        str, Meta(max_length=64, description="List only the results against the model with this digest.")
+    ] = ""
 
 
 class Opponent(Struct, frozen=True):

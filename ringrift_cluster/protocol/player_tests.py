@@ -114,6 +114,9 @@ class PlayerTestFilter(Cursor, frozen=True, kw_only=True):
             description="Filter by result: running, passed, failed, inconclusive, cancelled or abandoned.",
         ),
     ] = ""
+    models: Annotated[
+        str, Meta(max_length=129, description="Filter by the digest of a model that plays, or by two, comma-separated.")
+    ] = ""
 
 
 class PlayerTestQuery(View, frozen=True, kw_only=True):
@@ -125,6 +128,49 @@ class PlayerTestList(Struct, frozen=True):
 
     tests: list[PlayerTest]
     next: str
+
+
+class PlayerTestChoicesQuery(View, frozen=True, kw_only=True):
+    config: Annotated[str, Meta(max_length=64, description="The config of the new test. Required.")] = ""
+
+
+class GatingLength(Struct, frozen=True):
+    """A possible length of a gating test that a user starts."""
+
+    #: The `mode` of `POST /gauntlet/run`. Empty for the length of the pipeline's tests, which `cap_games` selects.
+    mode: str
+    #: The maximum number of games against the opponent, including the remaining games of the last opening.
+    games: int
+    #: Whether the test is long enough to promote or reject a candidate.
+    decides: bool
+
+
+class CodeVersionChoice(Struct, frozen=True):
+    """An uploaded code version of the project that evaluates a config."""
+
+    #: A prefix of the version's digest, as `referee` accepts it.
+    version: str
+    #: The abbreviated Git commit, followed by `-dirty` if files were modified. Empty without Git.
+    commit: str
+    #: Whether new jobs run this version.
+    selected: bool
+    #: A player name that uses this version, such as `git:1a2b3c4`. Empty if the config cannot compare versions.
+    player: str
+
+
+class PlayerTestChoices(Struct, frozen=True, kw_only=True):
+    """The players, other than models, and the conditions that a new test of a config can use."""
+
+    #: The players that the evaluation program is known to implement, such as `random`.
+    baselines: list[str]
+    #: Newest first.
+    versions: list[CodeVersionChoice]
+    #: The parameters of the evaluation program that a test can override, with their current values.
+    params: dict[str, str]
+    #: The number of games in which one opening is played from all seats. Tests play whole openings.
+    games_per_opening: int
+    #: Empty if the config trains no models.
+    gating_lengths: list[GatingLength]
 
 
 def classify_gauntlet_kind(gauntlet: Gauntlet) -> PlayerTestKind:

@@ -1,4 +1,4 @@
-"""API types for the searchable, sortable tables of jobs, work items and nodes."""
+"""API types for the searchable, sortable tables of jobs, work items, nodes and models."""
 
 from __future__ import annotations
 
@@ -54,6 +54,20 @@ class NodeSearch(TableQuery, frozen=True, kw_only=True):
     explain: Annotated[
         int, Meta(ge=0, le=10, description="Number of rows with unallocated capacity whose `reason` is filled in.")
     ] = 0
+
+
+class ModelSearch(TableQuery, frozen=True, kw_only=True):
+    config: Annotated[
+        str, Meta(max_length=64, description="The config whose models are listed, and in which the names are used.")
+    ] = ""
+    models: Annotated[
+        str, Meta(max_length=8_192, description="List these models of any config instead, by comma-separated digests.")
+    ] = ""
+    status: Annotated[str, Meta(max_length=128, description="Filter by one or more comma-separated statuses.")] = ""
+    pinned: Annotated[bool, Meta(description="List only pinned models.")] = False
+    sort: Annotated[
+        Literal["age", "elo"], Meta(description="The column to sort by. `age` lists the newest model first.")
+    ] = "age"
 
 
 class JobRow(Struct, frozen=True):
@@ -112,6 +126,66 @@ class WorkTable(Struct, frozen=True):
     total: int
     #: The number of work items that the query had to examine, which determines its cost.
     scanned: int
+
+
+class ModelRating(Struct, frozen=True):
+    """A model's Elo rating, with the search settings that it has played with most often."""
+
+    elo: float
+    #: The standard error of `elo`.
+    stderr: float
+    games: int
+    #: Whether a chain of games connects the model to a baseline. Otherwise the level of the rating is arbitrary.
+    anchored: bool
+
+
+class GatingSummary(Struct, frozen=True):
+    """The result of a gating test, from the point of view of the model that is tested."""
+
+    test_id: str
+    #: As in `GET /tests`.
+    result: str
+    #: The display name of the opponent.
+    opponent: str
+    wins: int
+    draws: int
+    losses: int
+
+
+class ModelRow(Struct, frozen=True, kw_only=True):
+    """A summary of a model. `GET /models/{digest}` has the details."""
+
+    digest: str
+    #: The display name, such as `g12`, or `slow/g12` for a model of the branch `slow` in its parent config.
+    name: str
+    config: str
+    generation: int
+    status: str
+    pinned: bool
+    #: False if the model's file has been deleted.
+    stored: bool
+    #: Whether the model was added from outside instead of being trained by the cluster.
+    imported: bool
+    created_at_ms: int
+    #: The digest of the model from which this model was trained.
+    parent: str
+    parent_name: str
+    #: Null if the model has not played.
+    rating: ModelRating | None = None
+    #: The gating test that decided on the model, or else its latest one. Null if none is retained.
+    gating: GatingSummary | None
+    #: The first line of the note on the decision, or of the reason why a candidate could not be tested.
+    note: str
+
+
+class ModelTable(Struct, frozen=True):
+    """A page of model summaries."""
+
+    rows: list[ModelRow]
+    #: The number of rows that match the query, on all pages.
+    total: int
+    #: The champion of `config`, regardless of the filters. A new branch has the champion of its parent.
+    champion: ModelRow | None
 
 
 class NodeRow(Struct, frozen=True):

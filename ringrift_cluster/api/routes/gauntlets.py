@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.conditions import build_conditions_view
 from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
+from ringrift_cluster.api.admission.new_tests import choose_gating_games
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
@@ -34,7 +35,6 @@ from ringrift_cluster.protocol.gauntlets import (
     GauntletQuery,
     GauntletRun,
     Statistic,
-    Thoroughness,
 )
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE
 from ringrift_cluster.protocol.problems import Problem
@@ -45,7 +45,7 @@ from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
 from statemachine.evaluation.samples import ScoreSample
-from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING
+from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
 from statemachine.state import State
@@ -70,11 +70,6 @@ def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     return Statistic(llr, lower, upper, elo, low, high, count_game_groups_by_score(sample))
 
 
-CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
-#: With the exact log-likelihood ratio and the default bounds, even winning every game decides only after 34 games.
-EXACT_CAP_GAMES = {**CAP_GAMES, Thoroughness.QUICK: 40}
-
-
 def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
     """Build the command that starts the requested gating match, with defaults from the config's settings.
 
@@ -97,11 +92,7 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
         opponent = f"{champion}@{gate.harness}"
     else:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
-    mode_games = EXACT_CAP_GAMES if state.cluster.supports(EXACT_LLR) else CAP_GAMES
-    max_games = body.cap_games or mode_games[body.mode]
-    if not state.cluster.supports(REPEATABLE_GATING):
-        # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
-        max_games = max(max_games, gate.floor_games)
+    max_games = choose_gating_games(state, gate, body.mode, body.cap_games)
     test = build_gating_match_command(gate, name, body.config, model, opponent, max_games)
     return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, max_games))
 

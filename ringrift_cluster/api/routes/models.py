@@ -87,7 +87,7 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
     derivation = lineage.get_model_lineage(state, model.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (participant_model_digest(test.spec.opponent) for test in gauntlets)
-    opponent_results = _summarize_results_by_opponent(state, model)
+    opponent_results = _summarize_results_by_opponent(state, model, query.opponent)
     names = build_model_display_names(
         state,
         (
@@ -103,11 +103,17 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
     return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency, periods)
 
 
-def _summarize_results_by_opponent(state: State, model: Model) -> list[Opponent]:
-    """Return a model's results against its most frequent opponents, whichever search settings it played with."""
+def _summarize_results_by_opponent(state: State, model: Model, opponent: str) -> list[Opponent]:
+    """Return a model's results against its most frequent opponents, whichever search settings it played with.
+
+    If `opponent` is the digest of a model, only the results against that model are returned.
+    """
     standings = state.index.standings.get(state.index.root_config(model.config), {})
     # Each key contains both players, so the many unrelated pairs can be skipped cheaply.
     pairings = [standings[key] for key in standings if model.digest in key and standings[key].tally]
+    if opponent:
+        wanted_models = {model.digest, opponent}
+        pairings = [row for row in pairings if set(map(participant_model_digest, (row.a, row.b))) == wanted_models]
     pairings.sort(key=lambda pairing: -total_games(pairing.tally))
     opponents = []
     for pairing in pairings[:MAX_OPPONENTS]:

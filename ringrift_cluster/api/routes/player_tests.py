@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.match_plans import MatchPlanDisplayData, copy_plans_for_display, is_ab_test
+from ringrift_cluster.api.admission.new_tests import list_test_choices
 from ringrift_cluster.api.admission.players import build_player_display_names
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import paginate, read_state, resolve_config_filter
+from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.reads import paginate, read_state, resolve_config_filter, split_commas
 from ringrift_cluster.api.routes.abtests import build_abtest_view
 from ringrift_cluster.api.routes.gauntlets import build_gauntlet_page
 from ringrift_cluster.api.routing import ApiRoute
@@ -24,6 +25,8 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol import player_tests
 from ringrift_cluster.protocol.player_tests import (
     PlayerTest,
+    PlayerTestChoices,
+    PlayerTestChoicesQuery,
     PlayerTestFilter,
     PlayerTestKind,
     PlayerTestList,
@@ -33,6 +36,7 @@ from ringrift_cluster.protocol.player_tests import (
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
@@ -67,8 +71,11 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
     """
     _validate_choice("kind", query.kind, PlayerTestKind)
     _validate_choice("result", query.result, PlayerTestResult)
+    wanted_models = set(split_commas(query.models))
 
     def matches_query(test: TwoPlayerTest) -> bool:
+        if wanted_models and not wanted_models <= _collect_model_digests(test):
+            return False
         kind, result = _classify_test(test)
         return query.config in ("", test.spec.config) and query.kind in ("", kind) and query.result in ("", result)
 
@@ -103,6 +110,12 @@ async def get_test(call: CurrentCall, test_id: str, query: Query[PlayerTestQuery
     return replace(row, progress=progress)
 
 
+@router.get("/players/choices", dependencies=[READ])
+def get_test_choices(state: CurrentState, query: Query[PlayerTestChoicesQuery]) -> PlayerTestChoices:
+    """List the baselines, code versions, parameters and gating lengths that a new test of a config can use."""
+    return list_test_choices(state, query.config)
+
+
 def _validate_choice(field: str, value: str, choices: type[StrEnum]) -> None:
     if value and value not in set(choices):
         raise Problem(Code.INVALID, f"unknown {field} {value!r}; expected one of {', '.join(choices)}")
@@ -112,6 +125,12 @@ def _collect_tests(state: State) -> dict[str, TwoPlayerTest]:
     """Return all tests by ID, oldest first."""
     tests: list[TwoPlayerTest] = [*state.gauntlets.values(), *filter(is_ab_test, state.plans.values())]
     return {get_test_name(test): test for test in sorted(tests, key=lambda test: test.seq)}
+
+
+def _collect_model_digests(test: TwoPlayerTest) -> set[str]:
+    if isinstance(test, Gauntlet):
+        return {test.spec.candidate, participant_model_digest(test.spec.opponent)}
+    return set(map(participant_model_digest, test.spec.players))
 
 
 def _classify_test(test: TwoPlayerTest) -> tuple[PlayerTestKind, PlayerTestResult]:

@@ -1,4 +1,4 @@
-"""Routes that filter, search, sort and page the tables of jobs, work items and nodes.
+"""Routes that filter, search, sort and page the tables of jobs, work items, nodes and models.
 
 A route copies the list of rows on the state machine's thread, and examines the immutable rows in another thread.
 """
@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Callable, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from itertools import islice
 from typing import Any, TypeVar, get_args
@@ -16,14 +17,26 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.natural_order import natural_sort_key
+from ringrift_cluster.api.admission.players import MIN_DIGITS
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import read_state, split_commas, validate_status_filter
+from ringrift_cluster.api.model_rows import build_model_rows
+from ringrift_cluster.api.reads import (
+    read_state,
+    read_state_per_key,
+    resolve_config_filter,
+    split_commas,
+    validate_status_filter,
+)
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.node_table import build_node_row
 from ringrift_cluster.protocol.tables import (
     JobRow,
     JobSearch,
     JobTable,
+    ModelRating,
+    ModelSearch,
+    ModelTable,
     NodeRow,
     NodeSearch,
     NodeState,
@@ -34,7 +47,10 @@ from ringrift_cluster.protocol.tables import (
     WorkSearch,
     WorkTable,
 )
+from statemachine.evaluation.elo import get_config_match_results
+from statemachine.query_results import Ranking
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -212,6 +228,57 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
         reasons = await read_state(call, lambda state: cache.idle_reasons(state, idle_nodes))
         page = [replace(row, reason=reasons.get(row.node_id, row.reason)) for row in page]
     return NodeTable(page, total, summary)
+
+
+@router.get("/search/models", dependencies=[READ])
+async def search_models(call: CurrentCall, query: Query[ModelSearch]) -> ModelTable:
+    """Search models, and get their ratings and gating results.
+
+    `text` is matched against the model's generation, such as `g12`. A word of at least six characters also matches a
+    part of its digest. Models without a rating have the lowest value of `elo`.
+    """
+    statuses = _parse_status_filter(query.status, ModelStatus)
+
+    def list_models_newest_first(state: State) -> tuple[list[Model], list[Model]]:
+        configs = resolve_config_filter(state, query.config)
+        digests: Iterable[str] = dict.fromkeys(split_commas(query.models))
+        if not digests:
+            digests = (digest for config in configs for _, digest in state.index.models.get(config, ()))
+        models = [state.models[digest] for digest in digests if digest in state.models]
+        champion = state.models.get(state.index.champions.get(query.config, ""))
+        return sorted(models, key=lambda model: -model.seq), [champion] if champion else []
+
+    candidates, champions = await read_state(call, list_models_newest_first, query)
+    rankings = await _rate_models_of_configs(call, sorted({model.config for model in (*candidates, *champions)}))
+    # Almost every digest contains a short word such as "12".
+    searches_digests = any(len(word) >= MIN_DIGITS for word in query.text.split())
+
+    def get_elo(model: Model) -> float:
+        return rankings[model.digest].elo if model.digest in rankings else -math.inf
+
+    page, total = await asyncio.to_thread(
+        _filter_sort_and_paginate_rows,
+        candidates,
+        query,
+        lambda model: model.status in statuses and (bool(model.kept) or not query.pinned),
+        lambda model: f"g{model.generation} {model.digest if searches_digests else ''}",
+        get_elo if query.sort == "elo" else None,
+    )
+    rows = await read_state(call, lambda state: build_model_rows(state, [*page, *champions], query.config))
+    for position, row in enumerate(rows):
+        if ranking := rankings.get(row.digest):
+            rating = ModelRating(ranking.elo, ranking.stderr, ranking.games, ranking.anchored)
+            rows[position] = replace(row, rating=rating)
+    return ModelTable(rows[: len(page)], total, rows[-1] if champions else None)
+
+
+async def _rate_models_of_configs(call: RequestContext, configs: Sequence[str]) -> dict[str, Ranking]:
+    """Return the ranking of each model that has played, by digest."""
+    rankings = {}
+    for results in await read_state_per_key(call, lambda _: configs, get_config_match_results):
+        fit = await call.services.ratings.get_or_fit_ratings(results)
+        rankings.update({ranking.model: ranking for ranking in fit.models if ranking.games})
+    return rankings
 
 
 def _filter_sort_and_paginate_rows(

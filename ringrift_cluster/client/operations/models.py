@@ -26,6 +26,7 @@ from ringrift_cluster.protocol.models import (
     Rollback,
 )
 from ringrift_cluster.protocol.sprt import SprtHistory
+from ringrift_cluster.protocol.tables import ModelSearch, ModelTable
 
 #: Number of players that fit into the URL of one request.
 NAMES_PER_REQUEST = 50
@@ -36,6 +37,11 @@ class ModelOperations(OperationGroup):
     def models(self, query: ModelFilter = ModelFilter()) -> Flow[ModelList]:
         """List the models that match a filter."""
         return self.session.get("/models", ModelList, query)
+
+    @filter_operation(ModelSearch)
+    def search_models(self, query: ModelSearch = ModelSearch()) -> Flow[ModelTable]:
+        """List models with their names, ratings and gating results."""
+        return self.session.get("/search/models", ModelTable, query)
 
     @operation
     def model(self, digest: str, view: View = View()) -> Flow[ModelView]:

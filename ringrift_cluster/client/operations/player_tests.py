@@ -16,6 +16,8 @@ from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.gauntlets import GauntletCancel
 from ringrift_cluster.protocol.player_tests import (
     PlayerTest,
+    PlayerTestChoices,
+    PlayerTestChoicesQuery,
     PlayerTestFilter,
     PlayerTestKind,
     PlayerTestList,
@@ -38,6 +40,11 @@ class PlayerTestOperations(OperationGroup):
     def test(self, test_id: str) -> Flow[PlayerTest]:
         """Return the result of a test of any kind, by ID or by name."""
         return self._read_test(test_id, PlayerTestQuery())
+
+    @operation
+    def test_choices(self, config: str) -> Flow[PlayerTestChoices]:
+        """Return the baselines, code versions, parameters and gating lengths that a new test can use."""
+        return self.session.get("/players/choices", PlayerTestChoices, PlayerTestChoicesQuery(config=config))
 
     @operation
     def test_cancel(self, test_id: str, reason: str = "") -> Flow[Outcome]:

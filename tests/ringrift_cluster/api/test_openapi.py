@@ -34,6 +34,7 @@ EXPECTED = {
     "GET /artifacts/{digest}": 404,
     "GET /configs/{name}": 404,
     "GET /outputs": 400,
+    "GET /players/choices": 404,
     "GET /games": 400,
     "GET /games/{digest}": 404,
     # The schedulable node is not running. See tests/ringrift_cluster/api/test_play.py.

@@ -1,0 +1,50 @@
+// The loss curves of the training runs that produced some models.
+
+import { h } from "./dom.js";
+import { withParams } from "./address.js";
+import { recordPath } from "./api.js";
+import { STEP_AXIS } from "./axes.js";
+import { chart, legendList } from "./chart.js";
+import { curvePoints } from "./losses.js";
+import { readCached } from "./polling.js";
+import { chartWidth } from "./widgets.js";
+
+const MAX_POINTS = 300;
+const MIN_CHART_WIDTH = 340;
+const CARD_PADDING = 40;
+
+/** Return {job, curves} for a model's training run, or {obstacle} with the reason why there are no curves. */
+export async function readTrainingRun({ work }) {
+  if (!work) return { obstacle: "it was imported" };
+  try {
+    const { rows } = await readCached(withParams("search/jobs", { text: work, members: "false", status: "succeeded", limit: 20 }), 600);
+    const job = rows.find((row) => row.work_id === work);
+    if (!job) return { obstacle: "its training job is no longer retained" };
+    if (!job.node_alive) return { obstacle: `its node ${job.node} is not reachable` };
+    const { losses } = await readCached(`${recordPath("jobs", job.job)}/losses?most=${MAX_POINTS}`, 600);
+    return Object.keys(losses).length ? { job: job.job, curves: losses } : { obstacle: "its training job reported none" };
+  } catch (error) {
+    // The rest of the page does not depend on the curves.
+    return { obstacle: error.message };
+  }
+}
+
+/** Chart each loss of some runs. A run is a result of `readTrainingRun` with the `name` of its model. */
+export function lossSection(runs) {
+  const chartedRuns = runs.map((run, kind) => ({ ...run, kind })).filter((run) => run.curves);
+  const metrics = [...new Set(chartedRuns.flatMap((run) => Object.keys(run.curves)))].sort();
+  const columns = Math.max(Math.min(Math.floor(chartWidth() / MIN_CHART_WIDTH), metrics.length), 1);
+  const metricChart = (metric) => {
+    const lines = chartedRuns.filter((run) => run.curves[metric]).map(({ name, kind, curves }) => ({ name, kind, points: curvePoints(curves[metric]) }));
+    const lastStep = Math.max(1, ...lines.map((line) => line.points.at(-1)?.x ?? 0));
+    const title = metric.replaceAll("_", " ");
+    return h("section", { key: metric }, h("h3", null, title),
+      chart(lines, { label: `${title} by step`, from: 0, to: lastStep, width: chartWidth(columns) - CARD_PADDING / columns, height: 190, format: (value) => Number(value.toPrecision(4)), formatTick: null, xAxis: STEP_AXIS }));
+  };
+  return h("section", { key: "losses", id: "model-losses", class: "card" }, h("h2", null, "Training curves"),
+    chartedRuns.length > 0 && [
+      legendList(chartedRuns.map(({ name, kind, job }) => ({ name, kind, href: `#job/${encodeURIComponent(job)}` }))),
+      h("div", { class: `curve-charts columns-${columns}` }, metrics.map(metricChart)),
+    ],
+    runs.filter((run) => run.obstacle).map((run) => h("p", { class: "empty" }, `${run.name} has no curves: ${run.obstacle}.`)));
+}
