@@ -6,6 +6,9 @@ from msgspec import Struct
 
 from statemachine.types import Counts, MatchResult
 
+#: Maximum number of small artifacts that are downloaded with one request.
+MAX_BATCH_FILES = 128
+
 
 class Progress(Struct, frozen=True):
     """One line of progress.jsonl: cumulative counts since the job started, and their target values."""

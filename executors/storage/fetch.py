@@ -47,6 +47,7 @@ SPREAD_HEADER = "ringrift-spread"
 #: A fetch fails after this many rounds in which no holder delivered the file.
 MAX_FETCH_ROUNDS = 3
 MAX_RETRY_DELAY_S = 5.0
+BUSY_STATUSES = (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS)
 #: A holder that sent a corrupt copy is not asked for that file again for this long.
 CORRUPT_HOLDER_EXCLUSION_S = 600.0
 
@@ -59,7 +60,7 @@ class HolderBusyError(BlobError):
         self.retry_after_s = retry_after_s
 
 
-def _parse_retry_after_seconds(response: httpx.Response) -> float:
+def parse_retry_after_seconds(response: httpx.Response) -> float:
     with contextlib.suppress(ValueError):
         return min(max(float(response.headers.get("retry-after", "1")), 0.05), 30.0)
     return 1.0
@@ -163,7 +164,23 @@ class ArtifactDownloader:
     fetched_files: int = 0
     #: Downloads in progress, by digest.
     active_downloads: dict[str, Download] = field(default_factory=dict)
-    _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
+    #: Limits the number of concurrent downloads. A batch counts as one.
+    slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
+    #: The time until which a holder is not asked for batches, by name.
+    no_batches_until_s: dict[str, float] = field(default_factory=dict)
+    #: The addresses of the holders that have sent a file and have not been unreachable since.
+    working_addresses: set[str] = field(default_factory=set)
+
+    def is_copy_excluded(self, digest: str, holder: str) -> bool:
+        """Return whether a holder recently sent a corrupt copy of this file."""
+        return self._excluded_until_s.get((digest, holder), 0.0) > self.clock_s()
+
+    def record_corrupt_copy(self, digest: str, holder: str) -> None:
+        """Report a holder's copy to the cluster, and do not request that copy for a while."""
+        log.error("event=wrong_bytes digest=%s holder=%s", digest, holder)
+        self.unreported_corrupt_copies.add((digest, holder))
+        self._excluded_until_s[digest, holder] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
+        self.has_unreported_changes.set()
 
     async def fetch(self, item: ResolvedInput, refresh_holders: Callable[[], Awaitable[ResolvedInput]]) -> Path:
         """Return the local path of a file, downloading it if necessary. Raises FetchFailed and OSError.
@@ -202,7 +219,7 @@ class ArtifactDownloader:
             path = await self.blobs.run_in_thread(self.blobs.touch, digest)
             if path is None:
                 partial_path = self.blobs.partial / f"fetch-{digest}"
-                async with self._slots:
+                async with self.slots:
                     download = self.active_downloads[digest] = Download(
                         partial_path, size_bytes, self.blobs.run_in_thread, self.limiter
                     )
@@ -240,7 +257,7 @@ class ArtifactDownloader:
         unreachable: list[str] = []
         busy_holders: list[Holder] = []
         for name, address in holders:
-            if self._excluded_until_s.get((digest, name), 0.0) > self.clock_s():
+            if self.is_copy_excluded(digest, name):
                 errors.append(f"{name} was skipped because it recently sent a corrupt copy")
                 continue
             if wait_s := self.backoff.remaining_backoff_s(name):
@@ -257,6 +274,7 @@ class ArtifactDownloader:
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
                 self.backoff.record_failure(name)
+                self.working_addresses.discard(address)
                 unreachable.append(name)
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
             except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
@@ -287,10 +305,11 @@ class ArtifactDownloader:
         """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
         async with self.http.stream("GET", url, headers={**build_resume_headers(offset), **headers}) as response:
-            if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
-                raise HolderBusyError(_parse_retry_after_seconds(response))
+            if response.status_code in BUSY_STATUSES:
+                raise HolderBusyError(parse_retry_after_seconds(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
                 raise BlobError(f"GET {url} returned HTTP {response.status_code}")
+            self.working_addresses.add(address)
             yield get_response_offset_and_stream(response, offset)
 
     async def _download_from_source(self, digest: str, name: str, source: Source) -> Path:
@@ -298,10 +317,7 @@ class ArtifactDownloader:
         try:
             await download.fetch(digest, source)
         except (FileTooLarge, WrongDigest):
-            log.error("event=wrong_bytes digest=%s holder=%s", digest, name)
-            self.unreported_corrupt_copies.add((digest, name))
-            self._excluded_until_s[digest, name] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
-            self.has_unreported_changes.set()
+            self.record_corrupt_copy(digest, name)
             raise
         await self.blobs.run_in_thread(self.blobs.add_verified_file, download.path, digest)
         self.backoff.record_success(name)

@@ -6,8 +6,8 @@ import asyncio
 import random
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 
 from executors.backoff import Backoff
 from statemachine.settings import Artifacts
@@ -18,6 +18,8 @@ WINDOW_S = 600.0
 SETTLE_S = 15.0
 #: The retry delay that is sent to a client whose download request was declined.
 RETRY_S = 1
+#: The number of files in the upload history above which old entries are dropped.
+HISTORY_FILES = 10_000
 
 
 class PeerBackoff:
@@ -104,13 +106,17 @@ class UploadLimiter:
         self._sending: Counter[str] = Counter()
         #: The (end time, bytes sent) of finished uploads, by digest.
         self._sent: dict[str, deque[tuple[float, int]]] = {}
+        self._prune_above_files = HISTORY_FILES
+        #: The number of uploads in progress. A batch of small files counts as one.
+        self.active_upload_count = 0
         self.refused = 0
         self.sent_bytes = 0
 
-    @property
-    def active_upload_count(self) -> int:
-        """The number of uploads in progress."""
-        return self._sending.total()
+    def can_start_batch(self, rules: Artifacts) -> bool:
+        """Return whether the limit on concurrent uploads allows another batch."""
+        allowed = self.active_upload_count < rules.uploads_per_holder
+        self.refused += not allowed
+        return allowed
 
     def can_start_upload(self, digest: str, size_bytes: int, others: int, rules: Artifacts, *, spread: bool) -> bool:
         """Return whether an upload may start. `others` is the number of other live nodes that store the file.
@@ -118,12 +124,12 @@ class UploadLimiter:
         If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
         """
         allowed = self.active_upload_count < rules.uploads_per_holder and not (
-            spread and self._has_sent_enough_copies_of_file(digest, size_bytes, others, rules)
+            spread and self.has_sent_enough_copies_of_file(digest, size_bytes, others, rules)
         )
         self.refused += not allowed
         return allowed
 
-    def _has_sent_enough_copies_of_file(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
+    def has_sent_enough_copies_of_file(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
         """Return whether this node has sent its share of a file's copies, and other nodes have or will soon have it."""
         now = self._clock_s()
         finished_uploads = self._sent.get(digest, deque())
@@ -138,6 +144,29 @@ class UploadLimiter:
     @contextmanager
     def track_upload(self, digest: str) -> Iterator[RunningUpload]:
         """Track one upload for the duration of the block."""
+        with self.occupy_upload_slot(), self._track_file(digest) as upload:
+            yield upload
+
+    @contextmanager
+    def occupy_upload_slot(self) -> Iterator[None]:
+        """Count the block towards the limit on concurrent uploads."""
+        self.active_upload_count += 1
+        try:
+            yield
+        finally:
+            self.active_upload_count -= 1
+
+    @contextmanager
+    def track_batch(self, sizes: Mapping[str, int]) -> Iterator[None]:
+        """Track the files of a batch, given as sizes by digest. They count as sent only if the block completes."""
+        with ExitStack() as stack:
+            uploads = {digest: stack.enter_context(self._track_file(digest)) for digest in sizes}
+            yield
+            for digest, upload in uploads.items():
+                upload.sent_bytes = sizes[digest]
+
+    @contextmanager
+    def _track_file(self, digest: str) -> Iterator[RunningUpload]:
         upload = RunningUpload()
         self._sending[digest] += 1
         try:
@@ -153,6 +182,10 @@ class UploadLimiter:
 
     def _prune_upload_history(self) -> None:
         """Drop the history of files that have not been uploaded recently, once the history is large."""
-        if len(self._sent) > 10_000:
+        if len(self._sent) > self._prune_above_files:
             cutoff_s = self._clock_s() - WINDOW_S
-            self._sent = {digest: uploads for digest, uploads in self._sent.items() if uploads[-1][0] > cutoff_s}
+            self._sent = {
+                digest: uploads for digest, uploads in self._sent.items() if uploads and uploads[-1][0] > cutoff_s
+            }
+            # If most entries are recent, a fixed threshold would scan them all again after every upload.
+            self._prune_above_files = max(HISTORY_FILES, 2 * len(self._sent))

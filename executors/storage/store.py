@@ -21,7 +21,7 @@ import tempfile
 import time
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -253,21 +253,57 @@ class BlobStore:
 
     def add_verified_file(self, partial: Path, digest: str) -> None:
         """Sync a verified partial file and move it to its final name."""
-        with partial.open("rb") as file:
-            sync_descriptor(file.fileno())
-        final = self.path_for_digest(digest)
-        partial.chmod(0o444)
-        if not final.parent.is_dir():
-            final.parent.mkdir(exist_ok=True)
+        self._add_verified_files({digest: partial})
+
+    def add_verified_contents(self, contents: Mapping[str, bytes]) -> None:
+        """Durably store small files, given by their verified digests. Raises OSError."""
+        suffix = f"{os.getpid()}-{time.monotonic_ns()}"
+        partials = {digest: self.partial / f"batch-{digest}-{suffix}" for digest in contents}
+        try:
+            for digest, partial in partials.items():
+                partial.write_bytes(contents[digest])
+            self._add_verified_files(partials)
+        except OSError:
+            for partial in partials.values():
+                partial.unlink(missing_ok=True)
+            raise
+
+    def _add_verified_files(self, partials: Mapping[str, Path]) -> None:
+        """Sync partial files, given by digest, and move them to their final names.
+
+        Each step is done for all files before the next, so that one commit of the file system's journal covers many.
+        """
+        finals = {digest: self.path_for_digest(digest) for digest in partials}
+        for partial in partials.values():
+            with partial.open("rb", buffering=0) as file:
+                sync_descriptor(file.fileno())
+        directories = {final.parent for final in finals.values()}
+        if new_directories := [directory for directory in directories if not directory.is_dir()]:
+            for directory in new_directories:
+                directory.mkdir(exist_ok=True)
             sync_directory(self.root)
-        with self._namespace_lock:
-            self._deleting.discard(digest)
-            self.used_bytes += partial.stat().st_size
-            is_new = not final.exists()
-            partial.replace(final)
-            self.file_count += is_new
-            self.awaiting_metadata.add(digest)
-        sync_directory(final.parent)
+        for digest, partial in partials.items():
+            partial.chmod(0o444)
+            with self._namespace_lock:
+                self._deleting.discard(digest)
+                self.used_bytes += partial.stat().st_size
+                is_new = not finals[digest].exists()
+                partial.replace(finals[digest])
+                self.file_count += is_new
+                self.awaiting_metadata.add(digest)
+        for directory in directories:
+            sync_directory(directory)
+
+    def read_small_file(self, digest: str, max_bytes: int) -> bytes | None:
+        """Return a file's contents and mark it as just used. Return None if it is missing, unreadable or too large."""
+        try:
+            with self.path_for_digest(digest).open("rb", buffering=0) as file:
+                if os.fstat(file.fileno()).st_size > max_bytes:
+                    return None
+                os.utime(file.fileno())
+                return file.readall()
+        except OSError:
+            return None
 
     def begin_delete(self, digest: str) -> bool:
         """Start deleting a file, or return False if it is pinned. Follow with `finish_delete` or `cancel_delete`."""

@@ -10,6 +10,7 @@ import contextlib
 import hashlib
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
+from enum import Enum, auto
 from pathlib import Path
 
 import httpx
@@ -32,6 +33,8 @@ READ_BYTES = 1024 * 1024
 MAX_STALLED_ATTEMPTS = 4
 #: A partial file that has not grown for this long no longer counts towards the limit on concurrent uploads.
 ABANDONED_S = 120.0
+#: A node does not start to fetch a file whose upload to it has made progress within this time.
+ACTIVE_UPLOAD_S = 30.0
 #: A sender stops waiting for its target's own download if that has not grown for this long.
 STALLED_FETCH_S = 10.0
 #: The interval at which a sender asks whether its target's own download has ended.
@@ -48,6 +51,17 @@ class UploadProgress(Struct, frozen=True):
     received_bytes: int
     stored: bool
     fetched_bytes: int = 0
+    will_fetch: bool = False
+
+
+class UploadOutcome(Enum):
+    """How an upload ended."""
+
+    SENT = auto()
+    #: The target already had the file.
+    PRESENT = auto()
+    #: The target is fetching the file, or is about to.
+    LEFT_TO_TARGET = auto()
 
 
 class Uploader:
@@ -56,16 +70,28 @@ class Uploader:
     def __init__(self, transfers: ArtifactDownloader) -> None:
         self._transfers = transfers
 
-    async def send(self, path: Path, copy: PlannedCopy, *, staged: bool = False, wait_for_fetch: bool = True) -> None:
+    async def send(
+        self,
+        path: Path,
+        copy: PlannedCopy,
+        *,
+        staged: bool = False,
+        wait_for_fetch: bool = True,
+        leave_to_target: bool = False,
+    ) -> UploadOutcome:
         """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
         `staged` means that the cluster will list the file only later. With `wait_for_fetch`, the upload pauses while
-        the target's own download of the file is ahead. Raises UploadFailed and OSError.
+        the target's own download of the file is ahead. With `leave_to_target`, nothing is sent to a target that will
+        fetch the file itself. Raises UploadFailed and OSError.
         """
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         backoff = self._transfers.backoff
         try:
-            await self._send_chunks(path, url, copy, "?staged=true" if staged else "", wait_for_fetch)
+            progress = await self._read_progress(url)
+            if leave_to_target and progress.will_fetch:
+                return UploadOutcome.LEFT_TO_TARGET
+            await self._send_chunks(path, url, copy, "?staged=true" if staged else "", wait_for_fetch, progress)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             backoff.record_failure(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
@@ -73,9 +99,11 @@ class Uploader:
             backoff.record_failure(copy.target)
             raise
         backoff.record_success(copy.target)
+        return UploadOutcome.PRESENT if progress.stored else UploadOutcome.SENT
 
-    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy, query: str, wait_for_fetch: bool) -> None:
-        progress = await self._read_progress(url)
+    async def _send_chunks(
+        self, path: Path, url: str, copy: PlannedCopy, query: str, wait_for_fetch: bool, progress: UploadProgress
+    ) -> None:
         stalled_attempts = 0
         while not progress.stored:
             offset = progress.received_bytes
@@ -137,6 +165,15 @@ def _extract_error_detail(response: httpx.Response) -> str:
         return str(msgspec.json.decode(response.content).get("detail", ""))[:300]
     except (*UNDECODABLE, AttributeError):
         return response.text[:100]
+
+
+def is_being_uploaded(blobs: BlobStore, digest: str) -> bool:
+    """Return whether another node is uploading a file to this store. Blocks."""
+    for path in blobs.partial.glob(f"push-{digest}-*"):
+        with contextlib.suppress(FileNotFoundError):
+            if time.time() - path.stat().st_mtime < ACTIVE_UPLOAD_S:
+                return True
+    return False
 
 
 class QuotaExceeded(BlobError):  # noqa: N818

@@ -136,6 +136,8 @@ class NodeFileServices:
     orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
     #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
     start_fetch: Callable[[str], bool] = lambda digest: False
+    #: Returns whether this node is fetching a file or is about to, so that a holder does not also upload it.
+    will_fetch: Callable[[str], bool] = lambda digest: False
     #: Registers this node's copy of a staged file once the cluster lists the file.
     expect_listing: Callable[[str], None] = lambda digest: None
     #: The free disk space below which this node accepts no jobs.

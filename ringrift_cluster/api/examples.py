@@ -157,6 +157,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
 )
 #: Request bodies of all other routes.
 _BODIES = (
+    artifacts.ArtifactBatch((DIGEST, CHAMPION)),
     abtests.NewAbTest(test_id="deeper-1", config="hex8_2p", model_a="champion", model_b="random"),
     admin.Shutdown("kernel update"),
     admin.RestartOrder("new release"),

@@ -161,6 +161,11 @@ class LocalAgent:
             storage.start_fetch_for_client(digest)
         return storage is not None
 
+    def will_fetch_artifact(self, digest: str) -> bool:
+        """Return whether this node is fetching an artifact or is about to."""
+        storage = self._storage_service()
+        return storage is not None and storage.will_fetch(digest)
+
     def register_artifact_copy_once_listed(self, digest: str) -> None:
         """Register this node's copy of a staged file once the cluster lists the file."""
         if (storage := self._storage_service()) is not None:

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from executors.types import StorageStatus
+from executors.types import MAX_BATCH_FILES, StorageStatus
 from ringrift_cluster.protocol.base import Cursor, View
 from statemachine.query_results import File, Manifest
 from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
-from statemachine.types import Short
+from statemachine.types import Digest, Short
 
 #: The size of the largest file that a node accepts.
 MAX_UPLOAD_BYTES = 4 * 1024 * 1024 * 1024
@@ -148,3 +148,12 @@ class Received(Struct, frozen=True, omit_defaults=True):
     stored: bool
     #: The number of bytes that the node has fetched, if it is downloading the file itself.
     fetched_bytes: int = 0
+    #: Whether the node is fetching the file, or is about to, from a node that it can reach.
+    will_fetch: bool = False
+
+
+class ArtifactBatch(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request for the contents of several small artifacts."""
+
+    #: The SHA-256 digests of the artifacts.
+    digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=MAX_BATCH_FILES)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from hashlib import blake2b
 from itertools import islice
@@ -103,6 +103,16 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
     object store counts like a copy on a storage node. Last copies on leaving nodes are planned first and may go to any
     node that has free space.
     """
+    page = list(islice(state.artifacts.values(), skip, skip + rows))
+    return _plan_copies_of_rows(state, page, next_offset=skip + rows if len(page) == rows else 0)
+
+
+def plan_copies_of_files(state: State, digests: Iterable[str]) -> CopyPlan:
+    """Like `plan_copies`, but only for the given files. Files that are no longer listed are skipped."""
+    return _plan_copies_of_rows(state, filter(None, map(state.artifacts.get, digests)), next_offset=0)
+
+
+def _plan_copies_of_rows(state: State, rows: Iterable[Artifact], next_offset: int) -> CopyPlan:
     targets = storage_nodes(state)
     free_bytes = {
         name: peer.facts.store_bytes - state.index.held_bytes(name)
@@ -116,9 +126,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
     evacuation = _EvacuationPlanner(state)
     regular_copies: list[PlannedCopy] = []
     lost: list[str] = []
-    examined = 0
-    for row in islice(state.artifacts.values(), skip, skip + rows):
-        examined += 1
+    for row in rows:
         copies = required_copies(state, row.kind)
         holding_stores = object_stores_with_valid_copy(row)
         node_copies = sum(holder in targets for holder in row.holders if holder not in row.doubted)
@@ -146,7 +154,6 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         else:
             regular_copies += planned
     urgent = sorted(evacuation.copies, key=lambda copy: last_copies.replication_priority_of_kind(copy.kind))
-    next_offset = skip + examined if examined == rows else 0
     return CopyPlan((*urgent, *regular_copies), tuple(lost), next_offset, tuple(evacuation.fallbacks))
 
 

@@ -126,6 +126,7 @@ class StorageNode:
                 JobLogReader(site.root / name),
                 storage=self.storage.status,
                 start_fetch=self.bring,
+                will_fetch=self.storage.will_fetch,
                 orphans=lambda: self.storage.orphans,
             ),
             process=NodeProcessControl(lambda order: None),

@@ -2,34 +2,63 @@
 
 The node fetches the files that it should store. If it can access an object store, it also uploads files there. It
 pushes a file to another node if that node should have fetched the file but cannot connect to this node.
+
+Each plan covers either a page of all files or the newly registered files. The node attempts the first `files_per_job`
+copies and puts the other files into its backlog. It then works through the backlog without a pause, and plans only the
+next few files again before each round. A file leaves the backlog when it is planned again, so a failed copy waits for
+the next pass over all files.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from itertools import islice, takewhile
 
 from executors.agent.artifacts.eviction import ArtifactInventory, read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreUploader
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
+from executors.gathering import gather_and_cancel_on_error
 from executors.machine.host import Clock
+from executors.storage.batches import fetch_small_files, is_small_file
 from executors.storage.store import BlobError
-from executors.storage.upload import Uploader, UploadFailed
+from executors.storage.upload import Uploader, UploadFailed, UploadOutcome, is_being_uploaded
 from statemachine.artifacts import replication
-from statemachine.artifacts.replication import PlannedCopy
+from statemachine.artifacts.replication import CopyPlan, PlannedCopy
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder
+from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 from statemachine.settings import Artifacts
+from statemachine.state import State
 
 log = logging.getLogger(__name__)
 RETRY_S = 5.0
+#: The backlog is dropped after this many consecutive rounds in which every attempt failed.
+MAX_FAILED_ROUNDS = 2
+#: Number of small files that are uploaded concurrently, because each upload mostly waits for responses and syncs.
+CONCURRENT_SMALL_UPLOADS = 4
+
+Transfer = Callable[[PlannedCopy], Awaitable[bool]]
 
 
 def _is_peer_a_copy_source(peer: str, copy: PlannedCopy) -> bool:
     return any(name == peer for name, _ in copy.sources)
+
+
+def _get_newest_file_seq(state: State) -> int:
+    return next((row.seq for row in reversed(state.artifacts.values())), 0)
+
+
+def _list_files_registered_after(state: State, seq: int) -> tuple[list[str], int]:
+    """Return the digests of at most a page of files that are newer than `seq`, and the `seq` of the last one."""
+    newest_first = list(takewhile(lambda row: row.seq > seq, reversed(state.artifacts.values())))
+    rows = newest_first[::-1][: replication.PLAN_ROWS]
+    return [row.digest for row in rows], rows[-1].seq if rows else seq
 
 
 class ArtifactReplicator:
@@ -55,6 +84,8 @@ class ArtifactReplicator:
         self._sender = Uploader(store.transfers)
         #: Offset of the file at which the next plan continues, or 0 if all files have been planned.
         self.next_batch_offset = 0
+        #: Whether this machine may be about to stop, so that it cannot rely on its targets to fetch files later.
+        self.is_leaving = False
         #: The (digest, target) pairs that involve this node, collected since planning last started from the first file.
         self._planned_copies: set[tuple[str, str]] = set()
         #: Time at which each copy that this node could push was first seen missing, by (digest, target).
@@ -63,22 +94,90 @@ class ArtifactReplicator:
         self._last_attempt_s: dict[tuple[str, str], float] = {}
         #: Targets that needed a push before. They cannot connect to this node, so later files are pushed immediately.
         self._push_targets: set[str] = set()
+        #: The digests of files with copies that have not been attempted yet, in the order of their next attempt.
+        self._backlog: dict[str, None] = {}
+        #: The digests of the files that this node is to fetch in the current round.
+        self._round_digests: set[str] = set()
+        self._failed_rounds = 0
+        #: Whether a sync was requested and its backlog remains, so that no push waits for `push_after_ms`.
+        self._is_syncing = False
+        #: The size of the smallest file that did not fit within the quota in the current round.
+        self._unfit_bytes = float("inf")
+        #: The newest file that a plan has covered or that the current pass will cover, and the time of that check.
+        self._newest_seq = 0
+        self._new_files_checked_s = float("-inf")
+        #: Number of copies that this node still has to create, by digest.
+        self._waiting_copies: Counter[str] = Counter()
         self.copied = self.sent = 0
-        #: Number of copies that this node still has to create, according to the last plan.
-        self.waiting = 0
+
+    @property
+    def waiting(self) -> int:
+        """The number of copies that this node still has to create, according to its latest plans."""
+        return self._waiting_copies.total()
+
+    @property
+    def has_backlog(self) -> bool:
+        return bool(self._backlog)
+
+    def is_queued(self, digest: str) -> bool:
+        """Return whether this node will attempt to fetch a file without first waiting for another pass."""
+        return digest in self._round_digests or (digest in self._backlog and digest in self._waiting_copies)
 
     def restart_planning(self) -> None:
         """Restart planning from the first file, and clear the record of earlier failures."""
         self._transfers.backoff.clear()
+        self._transfers.no_batches_until_s.clear()
         self._missing_since_s.clear()
         self._push_targets.clear()
         self._planned_copies.clear()
+        self._backlog.clear()
         self.next_batch_offset = 0
 
     async def replicate_next_batch(self, rules: Artifacts, *, push_immediately: bool) -> None:
-        """Plan the next batch of files, fetch this node's copies, and push overdue copies to other nodes."""
+        """Plan the next page of all files, and attempt the first round of its copies."""
+        if self._new_files_checked_s == float("-inf"):
+            self._newest_seq = await self._replica.read(_get_newest_file_seq)
+            self._new_files_checked_s = self._clock.boot_s()
         plan = await self._replica.read(lambda state: replication.plan_copies(state, self.next_batch_offset))
+        if not self.next_batch_offset and not self._backlog:
+            self._waiting_copies.clear()
         self.next_batch_offset = plan.next
+        self._is_syncing = push_immediately or (self._is_syncing and self.has_backlog)
+        assigned, overdue = self._select_own_copies(plan, rules)
+        if not plan.next:
+            self._forget_copies_that_were_not_planned()
+        await self._start_rounds(assigned, overdue, rules)
+
+    async def replicate_new_files(self, rules: Artifacts) -> None:
+        """Plan the files that were registered, or whose push became due, since the last call. Attempt one round."""
+        digests, newest_seq = await self._replica.read(partial(_list_files_registered_after, seq=self._newest_seq))
+        now = self._clock.boot_s()
+        for (digest, _), missing_since_s in self._missing_since_s.items():
+            if self._new_files_checked_s < missing_since_s + rules.push_after_ms / 1000 <= now:
+                digests.append(digest)
+        self._newest_seq, self._new_files_checked_s = newest_seq, now
+        self._is_syncing &= self.has_backlog
+        if digests:
+            await self._start_rounds(*await self._plan_files(list(dict.fromkeys(digests)), rules), rules)
+
+    async def continue_backlog(self, rules: Artifacts) -> None:
+        """Plan the next files of the backlog again, because the cluster may have changed, and attempt their copies."""
+        digests = list(islice(self._backlog, rules.files_per_job))
+        assigned, overdue = await self._plan_files(digests, rules)
+        for digest in digests:
+            del self._backlog[digest]
+        await self._attempt_round([copy for copy in assigned if self._may_reach_a_source(copy)], overdue)
+
+    async def _plan_files(
+        self, digests: Sequence[str], rules: Artifacts
+    ) -> tuple[list[PlannedCopy], list[PlannedCopy]]:
+        plan = await self._replica.read(partial(replication.plan_copies_of_files, digests=digests))
+        for digest in digests:
+            del self._waiting_copies[digest]
+        return self._select_own_copies(plan, rules)
+
+    def _select_own_copies(self, plan: CopyPlan, rules: Artifacts) -> tuple[list[PlannedCopy], list[PlannedCopy]]:
+        """Return the copies that are assigned to this node and those that it should push, in the order of attempts."""
         peer = self._store.peer
         fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_peer_a_copy_source(peer, copy)]
         fallback_after_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
@@ -88,24 +187,78 @@ class ArtifactReplicator:
         pushable = [
             copy for copy in copies if copy.address and copy.target != peer and _is_peer_a_copy_source(peer, copy)
         ]
-        overdue = self._find_overdue_copies(pushable, 0.0 if push_immediately else rules.push_after_ms / 1000)
-        self._update_pending_copy_records(assigned + pushable + fallbacks)
-        self.waiting = len(assigned)
-        for copy in self._select_copies_to_attempt(assigned, rules.files_per_job):
-            transfer = self._upload_to_object_store if copy.via else self._download_to_this_node
-            if await self._attempt_transfer(copy, transfer):
-                self.waiting -= 1
-        for copy in self._select_copies_to_attempt(overdue, rules.files_per_job):
-            if await self._attempt_transfer(copy, self._push_to_target_node) and not push_immediately:
-                self._push_targets.add(copy.target)
+        overdue = self._find_overdue_copies(pushable, 0.0 if self._is_syncing else rules.push_after_ms / 1000)
+        self._planned_copies.update((copy.digest, copy.target) for copy in (*assigned, *pushable, *fallbacks))
+        for digest, count in Counter(copy.digest for copy in assigned).items():
+            self._waiting_copies[digest] = count
+        return self._order_attempts(assigned), self._order_attempts(overdue)
 
-    def _select_copies_to_attempt(self, copies: list[PlannedCopy], limit: int) -> list[PlannedCopy]:
-        """Return up to `limit` copies whose target is not backing off, with the most recently failed copies last."""
+    def _order_attempts(self, copies: list[PlannedCopy]) -> list[PlannedCopy]:
+        """Return the copies whose target is not backing off, with the most recently failed copies last."""
         eligible = [copy for copy in copies if not self._transfers.backoff.remaining_backoff_s(copy.target)]
         eligible.sort(key=lambda copy: self._last_attempt_s.get((copy.digest, copy.target), float("-inf")))
-        return eligible[:limit]
+        return eligible
 
-    async def _attempt_transfer(self, copy: PlannedCopy, transfer: Callable[[PlannedCopy], Awaitable[bool]]) -> bool:
+    def _forget_copies_that_were_not_planned(self) -> None:
+        """After a pass over all files, stop tracking the copies that are no longer needed."""
+        planned = self._planned_copies
+        self._missing_since_s = {key: time_s for key, time_s in self._missing_since_s.items() if key in planned}
+        self._last_attempt_s = {key: time_s for key, time_s in self._last_attempt_s.items() if key in planned}
+        planned.clear()
+
+    def _may_reach_a_source(self, copy: PlannedCopy) -> bool:
+        """Return whether a fetch could succeed, so that files behind NAT do not count as failures of the backlog."""
+        sources = (*copy.sources, *copy.store_nodes)
+        return not all(self._transfers.backoff.remaining_backoff_s(name) for name, _ in sources)
+
+    async def _start_rounds(self, assigned: list[PlannedCopy], overdue: list[PlannedCopy], rules: Artifacts) -> None:
+        """Attempt the first copies of a new plan, and put the files of the others at the front of the backlog."""
+        limit = rules.files_per_job
+        self._backlog = dict.fromkeys(copy.digest for copy in (*overdue[limit:], *assigned[limit:])) | self._backlog
+        self._failed_rounds = 0
+        await self._attempt_round(assigned[:limit], overdue[:limit])
+
+    async def _attempt_round(self, assigned: list[PlannedCopy], overdue: list[PlannedCopy]) -> None:
+        if not assigned and not overdue:
+            return
+        self._round_digests = {copy.digest for copy in assigned}
+        self._unfit_bytes = float("inf")
+        successes = 0
+        try:
+            await self._fetch_small_files_that_fit(assigned)
+            successes += await self._attempt_transfers(assigned, self._create_assigned_copy)
+            self._round_digests = set()
+            successes += await self._attempt_transfers(overdue, self._push_to_target_node)
+        finally:
+            self._round_digests = set()
+            self._failed_rounds = 0 if successes else self._failed_rounds + 1
+            if self._failed_rounds >= MAX_FAILED_ROUNDS:
+                self._backlog.clear()
+
+    async def _attempt_transfers(self, copies: list[PlannedCopy], transfer: Transfer) -> int:
+        """Attempt copies in order, and return the number that succeeded.
+
+        Small uploads run concurrently, but only after a success, because each failure doubles the target's backoff.
+        """
+
+        def is_small_upload(copy: PlannedCopy) -> bool:
+            return is_small_file(copy.size_bytes) and copy.target != self._store.peer
+
+        position = successes = 0
+        width = 1
+        while position < len(copies):
+            group = list(takewhile(is_small_upload, copies[position : position + width])) or [copies[position]]
+            position += len(group)
+            attempts = [self._attempt_transfer(copy, transfer) for copy in group]
+            if len(attempts) == 1:
+                outcomes = [await attempts[0]]
+            else:
+                outcomes = await gather_and_cancel_on_error(attempts)
+            successes += sum(outcomes)
+            width = CONCURRENT_SMALL_UPLOADS if all(outcomes) else 1
+        return successes
+
+    async def _attempt_transfer(self, copy: PlannedCopy, transfer: Transfer) -> bool:
         key = copy.digest, copy.target
         # Record the attempt first, so that a copy whose exception aborts this round does not go first in the next
         # round.
@@ -115,23 +268,40 @@ class ArtifactReplicator:
             self._last_attempt_s.pop(key, None)
         return succeeded
 
-    def _update_pending_copy_records(self, planned: list[PlannedCopy]) -> None:
-        """Record the planned copies. Once all files are planned, stop tracking copies that are no longer needed."""
-        self._planned_copies.update((copy.digest, copy.target) for copy in planned)
-        if not self.next_batch_offset:
-            self._missing_since_s = {
-                key: time_s for key, time_s in self._missing_since_s.items() if key in self._planned_copies
-            }
-            self._last_attempt_s = {
-                key: time_s for key, time_s in self._last_attempt_s.items() if key in self._planned_copies
-            }
-            self._planned_copies.clear()
+    async def _fetch_small_files_that_fit(self, copies: list[PlannedCopy]) -> None:
+        """Fetch small files in batches, as far as they fit within the quota without an eviction."""
+        blobs = self._store.blobs
+        room_bytes = blobs.quota_bytes - blobs.used_bytes if blobs.quota_bytes else float("inf")
+        files = []
+        for copy in copies:
+            if copy.size_bytes > room_bytes:
+                break  # Smaller files must not take the room of a file that comes first in the plan.
+            room_bytes -= copy.size_bytes
+            if not copy.via or self._can_upload_to_object_store(copy):
+                files.append(ResolvedInput("", copy.digest, copy.size_bytes, copy.sources))
+        self.copied += len(await fetch_small_files(self._transfers, files))
+
+    async def _create_assigned_copy(self, copy: PlannedCopy) -> bool:
+        transfer = self._upload_to_object_store if copy.via else self._download_to_this_node
+        if not await transfer(copy):
+            return False
+        self._waiting_copies[copy.digest] -= 1
+        if self._waiting_copies[copy.digest] <= 0:
+            del self._waiting_copies[copy.digest]
+        return True
 
     async def _download_to_this_node(self, copy: PlannedCopy) -> bool:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
-        if self._store.blobs.path(copy.digest) is not None:
+        blobs = self._store.blobs
+        if blobs.path(copy.digest) is not None:
             return True
+        if not is_small_file(copy.size_bytes) and await blobs.run_in_thread(is_being_uploaded, blobs, copy.digest):
+            return False
+        # A failed eviction scans the whole store, so it is not repeated for every file of the round.
+        if copy.size_bytes >= self._unfit_bytes:
+            return False
         if not await self._inventory.evict_until_file_fits(copy.digest, copy.size_bytes):
+            self._unfit_bytes = copy.size_bytes
             return False
         try:
             await self._transfers.fetch_file_without_retry(copy.digest, copy.size_bytes, copy.sources, copy.store_nodes)
@@ -141,6 +311,9 @@ class ArtifactReplicator:
             return False
         self.copied += 1
         return True
+
+    def _can_upload_to_object_store(self, copy: PlannedCopy) -> bool:
+        return self._store_sync is not None and self._store_sync.can_upload_to(copy.target)
 
     async def _upload_to_object_store(self, copy: PlannedCopy) -> bool:
         """Upload a file to the object store, fetching it first if necessary. Return whether the upload succeeded."""
@@ -160,19 +333,24 @@ class ArtifactReplicator:
         return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
 
     async def _push_to_target_node(self, copy: PlannedCopy) -> bool:
-        """Push a file to its target node. Return whether the target now has the file."""
+        """Push a file to its target node, unless the target is fetching it. Return whether the target has the file."""
         path = self._store.blobs.path(copy.digest)
         if path is None or self._transfers.backoff.remaining_backoff_s(copy.target):
             return False
         try:
             with self._store.blobs.pin_files([copy.digest]):
-                await self._sender.send(path, copy)
+                outcome = await self._sender.send(path, copy, leave_to_target=not self.is_leaving)
         except UploadFailed as error:
             self._fail(str(error))
             log.info("event=send_waits digest=%s target=%s error=%s", copy.digest, copy.target, error)
             return False
-        self.sent += 1
-        return True
+        if outcome is UploadOutcome.SENT:
+            self.sent += 1
+            if not self._is_syncing:
+                self._push_targets.add(copy.target)
+        elif outcome is UploadOutcome.LEFT_TO_TARGET and len(copy.sources) == 1:
+            self._push_targets.discard(copy.target)  # The target can connect to this node after all.
+        return outcome is not UploadOutcome.LEFT_TO_TARGET
 
 
 class SshHostStorage:

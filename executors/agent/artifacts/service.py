@@ -4,6 +4,7 @@ report       immediately report received files, and nodes that sent corrupt data
 staged       report uploaded job outputs as soon as the cluster lists them
 inventory    reconcile the store directory with the cluster state, and enforce the quota
 replicator   create the copies that the replication plan assigns to this node
+prefetcher   fetch new games if this node will probably train on them
 store_sync   upload files to the object store, if this node can access one
 audit        periodically compare the object store with the cluster state
 orphans      report retained files that belong to other clusters
@@ -26,6 +27,7 @@ from executors.agent.artifacts.eviction import ArtifactInventory, ChecksumScrubb
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreUploader
 from executors.agent.artifacts.orphans import NodeOrphanTracker
+from executors.agent.artifacts.prefetch import GamePrefetcher
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
@@ -37,6 +39,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder, ReportCorrupt
 from statemachine.replica import ReplicaError
 from statemachine.settings import Artifacts
 from statemachine.state import State
+from statemachine.work.availability import reachable_holders
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +49,8 @@ MAX_CONCURRENT_FETCHES = 16
 REPORT_BATCH_WINDOW_S = 0.05
 #: Interval at which a node checks whether the cluster lists its staged files, and how long it keeps checking.
 STAGED_POLL_S, STAGED_WAIT_S = 0.2, 300.0
+#: The number of checks for newly registered files per `collect_ms`. Their cost does not depend on the older files.
+NEW_FILE_CHECKS_PER_PASS = 12
 
 
 def _read_storage_settings_and_requests(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
@@ -89,14 +94,15 @@ class StorageService:
         self.replicator = ArtifactReplicator(
             store, replica, clock, self.inventory, self.store_sync, self._record_storage_error
         )
+        self.prefetcher = GamePrefetcher(store, replica, clock)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
-        #: Set when a requested check is complete.
+        #: Set when every copy of a requested check has been attempted.
         self._checked = asyncio.Event()
         #: Count of requested syncs at the last check, or None before the first check.
         self._syncs: int | None = None
-        self._listed_s = self._planned_s = float("-inf")
+        self._listed_s = self._planned_s = self._new_files_planned_s = float("-inf")
         #: Fetches in progress for client requests, by digest.
         self._client_fetches: dict[str, asyncio.Task[None]] = {}
         #: Arrival times of uploaded files that the cluster does not list yet, by digest.
@@ -128,6 +134,14 @@ class StorageService:
             last_error=self._last_error or (self.audit.last_error if self.audit else ""),
             orphans=self.orphans.counts,
         )
+
+    def will_fetch(self, digest: str) -> bool:
+        """Return whether this node is fetching a file or is about to, from a holder that it can reach."""
+        if digest not in self._store.blobs.fetching and not self.replicator.is_queued(digest):
+            return False
+        state = self._replica.live_state()
+        holders = reachable_holders(state, state.artifacts.get(digest)) if state is not None else ()
+        return any(address in self._transfers.working_addresses for _, address in holders)
 
     def start_fetch_for_client(self, digest: str) -> None:
         """Start fetching a file that a client requested, using this node's permissions instead of the client's."""
@@ -173,7 +187,7 @@ class StorageService:
 
     def replicate_now(self) -> None:
         """Trigger immediate replication to storage nodes of the files that only this node has."""
-        self._urgent = True
+        self._urgent = self.replicator.is_leaving = True
         self._checked.clear()
         self.request_storage_check()
 
@@ -190,6 +204,7 @@ class StorageService:
             group.create_task(self._repeat_step_forever("report", self._report_transfer_results))
             group.create_task(self._repeat_step_forever("report_staged", self._register_pending_local_copies))
             group.create_task(self._repeat_step_forever("check", self._run_storage_check))
+            group.create_task(self._repeat_step_forever("prefetch", self._prefetch_games))
             group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
 
     async def _repeat_step_forever(self, log_name: str, step: Callable[[], Awaitable[None]]) -> None:
@@ -201,6 +216,12 @@ class StorageService:
                 self._record_storage_error(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", log_name, self._last_error)
                 await asyncio.sleep(self._store.options.storage_every_s)
+
+    async def _prefetch_games(self) -> None:
+        if self.inventory.listed_at_ms:
+            await self.prefetcher.prefetch_and_wait()
+        else:
+            await asyncio.sleep(self._store.options.storage_every_s)  # The used space is unknown before a listing.
 
     def _record_storage_error(self, message: str) -> None:
         """Show an error in the storage status until a complete check succeeds."""
@@ -233,7 +254,7 @@ class StorageService:
                 transfers.has_unreported_changes.set()
 
     async def _run_storage_check(self) -> None:
-        """Run the storage tasks that are due, then wait for the next check."""
+        """Run the storage tasks that are due, then work on the replication backlog or wait until the next check."""
         rules, syncs, doubted = await self._replica.read(
             partial(_read_storage_settings_and_requests, peer=self._store.peer)
         )
@@ -245,14 +266,21 @@ class StorageService:
         self._urgent = False
         try:
             await self._run_due_tasks(rules, is_forced=is_forced)
+            next_check_s = self._clock.boot_s() + self._store.options.storage_every_s
+            while self.replicator.has_backlog:
+                await self.replicator.continue_backlog(rules)
+                if self._check_requested.is_set() or self._clock.boot_s() >= next_check_s:
+                    break
         except (ReplicaError, BlobError, OSError):
             self._urgent |= is_forced  # Retry the requested sync in full.
             raise
-        try:
-            async with asyncio.timeout(self._store.options.storage_every_s):
-                await self._check_requested.wait()
-        except TimeoutError:
-            return
+        if not self.replicator.has_backlog:
+            if not self._urgent:
+                self.replicator.is_leaving = False
+                self._checked.set()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(next_check_s - self._clock.boot_s(), 0.0)):
+                    await self._check_requested.wait()
         self._check_requested.clear()
 
     async def _run_due_tasks(self, rules: Artifacts, *, is_forced: bool) -> None:
@@ -282,8 +310,9 @@ class StorageService:
                 await self.audit.run_if_due(rules.store_audit_ms / 1000, skip_backoff=is_forced)
             if not self._failed:
                 self._last_error = ""
-            if is_forced and not self._urgent:
-                self._checked.set()
+        if now - self._new_files_planned_s >= rules.collect_ms / 1000 / NEW_FILE_CHECKS_PER_PASS:
+            self._new_files_planned_s = now
+            await self.replicator.replicate_new_files(rules)
         await self.orphans.report_orphans()
 
     async def _restore_orphans_and_write_metadata(self) -> None:

@@ -215,14 +215,15 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
     """
     files = call.services.files
-    validate_digest(digest)
+    will_fetch = files.will_fetch(validate_digest(digest))
 
     def read_progress() -> Received:
         # A download ends with a rename, so look for it before looking for the stored file.
         fetched_bytes = files.uploads.count_fetched_bytes(digest)
         if files.blobs.path(digest) is not None:
             return Received(0, True)
-        return Received(files.uploads.count_received_bytes(digest, _get_uploader_name(call)), False, fetched_bytes)
+        received_bytes = files.uploads.count_received_bytes(digest, _get_uploader_name(call))
+        return Received(received_bytes, False, fetched_bytes, will_fetch)
 
     return await asyncio.to_thread(read_progress)
 

@@ -15,6 +15,7 @@ from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.artifacts import (
     MAX_UPLOAD_BYTES,
+    ArtifactBatch,
     ArtifactFilter,
     ArtifactList,
     ArtifactView,
@@ -152,6 +153,25 @@ class FileOperations(OperationGroup):
     def download(self, digest: str, path: Path) -> Flow[int]:
         """Download an artifact to `path` through one node and return its size in bytes."""
         return download_file(self.session, digest, path)
+
+    @operation
+    def download_batch(self, digests: Sequence[str]) -> Flow[dict[str, bytes]]:
+        """Return the verified contents of up to 128 small artifacts by digest, with one request.
+
+        The result omits artifacts that the node does not store, that are larger than 512 KiB, or that would make the
+        total exceed 2 MiB. Use `download` for those.
+        """
+        import hashlib  # Imported lazily because it loads OpenSSL.
+
+        body = msgspec.json.encode(ArtifactBatch(tuple(digests)))
+        headers = {"content-type": "application/json"}
+        response = yield from self.session.send_request("POST", "/artifacts/batch", body=body, headers=headers)
+        contents = msgspec.msgpack.decode(response.body, type=dict[str, bytes])
+        for digest, content in contents.items():
+            if hashlib.sha256(content).hexdigest() != digest:
+                detail = f"the downloaded data does not match the digest {digest}; download the file from another node"
+                raise Refused(ProblemDocument("digest_mismatch", detail))
+        return contents
 
     @operation
     def manifest(self, *, limit: int = 100, after: str = "") -> Flow[ManifestList]:

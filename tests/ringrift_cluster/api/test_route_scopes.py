@@ -9,8 +9,8 @@ from tests.support.endpoints import ENDPOINTS
 EXCEPTIONS: dict[Scope | None, tuple[str, ...]] = {
     None: ("GET /health", "GET /ready"),
     Scope.JOIN: ("POST /tokens/join", "GET /fleet/installer"),
-    # The first changes nothing; the others authorize each command or request that they carry.
-    Scope.READ: ("POST /admin/jobs/reset-stale", "POST /propose", "POST /relay/forward"),
+    # The first two change nothing; the others authorize each command or request that they carry.
+    Scope.READ: ("POST /admin/jobs/reset-stale", "POST /artifacts/batch", "POST /propose", "POST /relay/forward"),
     Scope.ADMIN: ("GET /tokens",),
     Scope.SUBMIT: (
         *("POST /abtest/cancel", "POST /abtest/create", "POST /abtest/result"),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+from collections.abc import Sequence
 from pathlib import Path
 
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
+from executors.gathering import gather_and_cancel_on_error
+from executors.storage.batches import fetch_small_files
 from executors.storage.fetch import FetchFailed
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
@@ -23,12 +25,21 @@ async def fetch_inputs(runner: JobContext, prepared: PreparedJob) -> None:
     missing = [item for item in inputs if item.name not in prepared.files]
     if missing:
         runner.report_starting()
-        fetching = asyncio.gather(*(fetch_input_file(runner, item) for item in missing))
         try:
-            paths = await runner.stop_requests.await_interruptible_step(fetching)
+            prepared.files |= await runner.stop_requests.await_interruptible_step(
+                _fetch_missing_inputs(runner, missing)
+            )
         except FetchFailed as error:
             raise JobStartError("infrastructure", str(error)) from error
-        prepared.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
+
+
+async def _fetch_missing_inputs(runner: JobContext, missing: Sequence[ResolvedInput]) -> dict[str, Path]:
+    """Fetch the small files in batches, and then all other files. Return their paths by input name."""
+    store = runner.resources.store
+    batched = await fetch_small_files(store.transfers, missing)
+    paths = {item.name: store.blobs.path_for_digest(item.digest) for item in missing}
+    await gather_and_cancel_on_error(fetch_input_file(runner, item) for item in missing if item.digest not in batched)
+    return paths
 
 
 async def fetch_input_file(runner: JobContext, item: ResolvedInput) -> Path:

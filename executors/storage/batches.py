@@ -1,0 +1,193 @@
+"""Downloads many small artifacts with few requests, because a request costs far more than the bytes of a small file.
+
+A batch is only a shortcut. The caller fetches every file that it did not deliver with `ArtifactDownloader`, which also
+retries, resumes, reads the object store and explains failures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import httpx
+import msgspec
+
+from executors.gathering import gather_and_cancel_on_error
+from executors.storage.fetch import (
+    BUSY_STATUSES,
+    SPREAD_HEADER,
+    ArtifactDownloader,
+    Holder,
+    HolderBusyError,
+    parse_retry_after_seconds,
+)
+from executors.storage.store import BlobError, BlobStore
+from executors.types import MAX_BATCH_FILES
+from statemachine.errors import UNDECODABLE
+from statemachine.queries import ResolvedInput
+
+log = logging.getLogger(__name__)
+
+#: The size of the largest file in a batch.
+SMALL_FILE_BYTES = 512 * 1024
+#: The total size of the files in a batch, which both nodes hold in memory.
+MAX_BATCH_BYTES = 2 * 1024 * 1024
+#: A response also contains a digest and two length prefixes per file.
+_MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
+#: How long a holder is asked for single files after a batch has failed, for example because it runs release 0.4.0.
+FALLBACK_S = 60.0
+#: Number of times that a batch is requested from a holder that is at its upload limit.
+MAX_BUSY_ATTEMPTS = 3
+
+_decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
+
+
+def is_small_file(size_bytes: int) -> bool:
+    """Return whether a file can be part of a batch. A size of 0 can mean that the size is unknown."""
+    return 0 < size_bytes <= SMALL_FILE_BYTES
+
+
+def read_batch(blobs: BlobStore, digests: Iterable[str]) -> dict[str, bytes]:
+    """Return the contents of the small files among `digests` that the store has, up to the size of a batch. Blocks."""
+    contents = {}
+    room_bytes = MAX_BATCH_BYTES
+    for digest in digests:
+        content = blobs.read_small_file(digest, min(SMALL_FILE_BYTES, room_bytes))
+        if content is not None:
+            contents[digest] = content
+            room_bytes -= len(content)
+    return contents
+
+
+async def fetch_small_files(transfers: ArtifactDownloader, files: Iterable[ResolvedInput]) -> set[str]:
+    """Download the small ones among `files` in batches, and return the digests of those stored. Raises OSError."""
+    missing = {file.digest: file for file in files if is_small_file(file.size_bytes)}
+    stored: set[str] = set()
+    asked: set[tuple[str, str]] = set()
+    while files_by_holder := _assign_files_to_holders(transfers, missing.values(), asked):
+        fetches = []
+        for holder, assigned_files in files_by_holder.items():
+            asked.update((file.digest, holder[0]) for file in assigned_files)
+            batches = _split_into_batches(assigned_files)
+            fetches += [_fetch_batch_when_holder_is_free(transfers, holder, batch) for batch in batches]
+        stored.update(*await gather_and_cancel_on_error(fetches))
+        missing = {digest: file for digest, file in missing.items() if digest not in stored}
+    return stored
+
+
+def _assign_files_to_holders(
+    transfers: ArtifactDownloader, files: Iterable[ResolvedInput], asked: set[tuple[str, str]]
+) -> dict[Holder, list[ResolvedInput]]:
+    """Assign each file to the holder that has most of the files. Different nodes break ties differently."""
+
+    def can_ask(digest: str, name: str) -> bool:
+        is_avoided = transfers.is_copy_excluded(digest, name) or not _accepts_batches(transfers, name)
+        return name != transfers.peer and (digest, name) not in asked and not is_avoided
+
+    choices = [(file, [holder for holder in file.holders if can_ask(file.digest, holder[0])]) for file in files]
+    file_counts = Counter(holder for _, holders in choices for holder in holders)
+    ranks = {
+        holder: (count, hashlib.blake2b(f"{transfers.peer} {holder[0]}".encode()).digest())
+        for holder, count in file_counts.items()
+    }
+    files_by_holder = defaultdict(list)
+    for file, holders in choices:
+        if holders:
+            files_by_holder[max(holders, key=ranks.__getitem__)].append(file)
+    return files_by_holder
+
+
+def _accepts_batches(transfers: ArtifactDownloader, name: str) -> bool:
+    has_failed = transfers.no_batches_until_s.get(name, 0.0) > transfers.clock_s()
+    return not has_failed and not transfers.backoff.remaining_backoff_s(name)
+
+
+def _split_into_batches(files: Sequence[ResolvedInput]) -> Iterator[list[str]]:
+    batch: list[str] = []
+    batch_bytes = 0
+    for file in files:
+        if len(batch) == MAX_BATCH_FILES or batch_bytes + file.size_bytes > MAX_BATCH_BYTES:
+            yield batch
+            batch, batch_bytes = [], 0
+        batch.append(file.digest)
+        batch_bytes += file.size_bytes
+    yield batch
+
+
+async def _fetch_batch_when_holder_is_free(
+    transfers: ArtifactDownloader, holder: Holder, digests: Sequence[str]
+) -> list[str]:
+    name = holder[0]
+    for attempt in range(1, MAX_BUSY_ATTEMPTS + 1):
+        try:
+            async with transfers.slots:
+                return await _fetch_batch(transfers, holder, digests) if _accepts_batches(transfers, name) else []
+        except HolderBusyError as error:
+            if attempt < MAX_BUSY_ATTEMPTS:
+                # The holder has asked for this pause.
+                await asyncio.sleep(error.retry_after_s * transfers.rng.uniform(0.5, 1.0))
+        except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
+            transfers.no_batches_until_s[name] = transfers.clock_s() + FALLBACK_S
+            log.debug("event=batch_failed holder=%s error=%s", name, str(error) or type(error).__name__)
+            break
+    return []
+
+
+async def _fetch_batch(transfers: ArtifactDownloader, holder: Holder, digests: Sequence[str]) -> list[str]:
+    """Fetch the files that are neither stored nor being fetched, and return the digests of those that arrived."""
+    blobs = transfers.blobs
+    name, address = holder
+    with contextlib.ExitStack() as locks:
+        unclaimed = [digest for digest in digests if digest not in blobs.fetching]
+        for digest in unclaimed:
+            lock = blobs.fetching[digest] = asyncio.Lock()
+            await lock.acquire()  # Never waits, because the lock is new.
+            locks.callback(lock.release)
+        wanted = await blobs.run_in_thread(lambda: [digest for digest in unclaimed if blobs.path(digest) is None])
+        if not wanted:
+            return []
+        contents = await _request_batch(transfers, address, wanted)
+        stored = await blobs.run_in_thread(_store_intact_files, blobs, contents)
+        for digest in contents.keys() - stored:
+            transfers.record_corrupt_copy(digest, name)
+        if stored:
+            transfers.backoff.record_success(name)
+            transfers.fetched_files += len(stored)
+            transfers.unreported_fetched_files.update(stored)
+            transfers.has_unreported_changes.set()
+    return stored
+
+
+async def _request_batch(transfers: ArtifactDownloader, address: str, digests: Sequence[str]) -> dict[str, bytes]:
+    """Return the unverified contents that a holder sends. Raises BlobError, HolderBusyError and httpx.HTTPError."""
+    url = f"{address.rstrip('/')}/artifacts/batch"
+    headers = {SPREAD_HEADER: "1", "accept-encoding": "identity"}
+    body = bytearray()
+    async with transfers.http.stream("POST", url, json={"digests": digests}, headers=headers) as response:
+        if response.status_code in BUSY_STATUSES:
+            raise HolderBusyError(parse_retry_after_seconds(response))
+        if response.status_code != httpx.codes.OK:
+            raise BlobError(f"POST {url} returned HTTP {response.status_code}")
+        transfers.working_addresses.add(address)
+        async for chunk in response.aiter_raw():
+            body += chunk
+            transfers.fetched_bytes += len(chunk)
+            if len(body) > _MAX_RESPONSE_BYTES:
+                raise BlobError(f"POST {url} returned more than {_MAX_RESPONSE_BYTES} bytes")
+            await transfers.limiter.wait_for_bandwidth(len(chunk))
+    try:
+        contents = _decode_batch(body)
+    except UNDECODABLE as error:
+        raise BlobError(f"POST {url} returned an invalid body: {error}") from error
+    return {digest: contents[digest] for digest in digests if digest in contents}
+
+
+def _store_intact_files(blobs: BlobStore, contents: Mapping[str, bytes]) -> list[str]:
+    """Durably store the files that match their digests, and return these digests. Blocks. Raises OSError."""
+    intact = {digest: data for digest, data in contents.items() if hashlib.sha256(data).hexdigest() == digest}
+    blobs.add_verified_contents(intact)
+    return list(intact)

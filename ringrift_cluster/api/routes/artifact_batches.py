@@ -1,0 +1,93 @@
+"""The route through which a node downloads many small artifacts at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+from fastapi import APIRouter, Response
+from starlette.types import Receive, Send
+from starlette.types import Scope as AsgiScope
+
+from executors.storage.batches import read_batch
+from executors.storage.fetch import SPREAD_HEADER
+from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.dependencies import READ, Body, CurrentCall
+from ringrift_cluster.api.openapi import declare_response_media
+from ringrift_cluster.api.routing import MSGPACK, ApiRoute
+from ringrift_cluster.protocol.artifacts import ArtifactBatch
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.settings import Artifacts
+from statemachine.types import Scope
+from statemachine.work.availability import reachable_holders
+from statemachine.work.project_versions import PROJECT
+
+router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+
+#: The number of bytes that are sent between calls to the rate limiter.
+CHUNK_BYTES = 256 * 1024
+
+
+@router.post(
+    "/artifacts/batch",
+    dependencies=[READ],
+    responses=declare_response_media({MSGPACK.decode(): "A map from digests to contents."}, "saturated"),
+)
+async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) -> Response:
+    """Download several small artifacts from this node.
+
+    The response omits artifacts that this node does not store or that are larger than 512 KiB, and contains at most
+    2 MiB of contents. Request the omitted artifacts with `GET /artifacts/{digest}`.
+
+    A batch counts as one transfer. A node that has reached its transfer limit returns 503 with `Retry-After`. With the
+    header `Ringrift-Spread: 1`, the node also omits artifacts of which it has already sent its share of the copies.
+
+    A batch that includes project code requires a token with the `node` scope.
+    """
+    state = call.services.replica.live_state()
+    rows = [state.artifacts.get(digest) for digest in body.digests] if state is not None else []
+    # Without the cluster state, any file could be project code.
+    if state is None or any(row is not None and row.kind == PROJECT for row in rows):
+        call.authorize(Scope.NODE)
+    if not call.services.files.gate.can_start_batch(state.artifact_rules if state is not None else Artifacts()):
+        raise Problem("saturated", "this node has reached its transfer limit; retry later")
+    return BatchResponse(call.services, body.digests, spread=bool(call.header(SPREAD_HEADER.encode())))
+
+
+class BatchResponse(Response):
+    """Reads small files and sends them within the limits of the node's `UploadLimiter`."""
+
+    def __init__(self, services: Services, digests: Sequence[str], *, spread: bool) -> None:
+        super().__init__()
+        self._services = services
+        self._digests = digests
+        self._spread = spread
+        self._node_id = services.replica.status().node_id
+
+    async def __call__(self, scope: AsgiScope, receive: Receive, send: Send) -> None:
+        files = self._services.files
+        with files.gate.occupy_upload_slot():
+            contents = await asyncio.to_thread(read_batch, files.blobs, dict.fromkeys(self._digests))
+            if self._spread:
+                contents = {digest: data for digest, data in contents.items() if self._may_send(digest, len(data))}
+            sizes = {digest: len(data) for digest, data in contents.items()}
+            body = msgspec.msgpack.encode(contents)
+            del contents  # A slow client would otherwise keep two copies in memory.
+            with files.gate.track_batch(sizes):
+                headers = [(b"content-length", b"%d" % len(body)), (b"content-type", MSGPACK)]
+                await send({"type": "http.response.start", "status": 200, "headers": headers})
+                for start in range(0, len(body), CHUNK_BYTES):
+                    chunk = body[start : start + CHUNK_BYTES]
+                    await files.gate.limiter.wait_for_bandwidth(len(chunk))
+                    is_last = start + CHUNK_BYTES >= len(body)
+                    await send({"type": "http.response.body", "body": chunk, "more_body": not is_last})
+
+    def _may_send(self, digest: str, size_bytes: int) -> bool:
+        """Return whether this node has not sent its share of a file's copies yet."""
+        state = self._services.replica.live_state()
+        if state is None:
+            return True
+        other_holders = sum(name != self._node_id for name, _ in reachable_holders(state, state.artifacts.get(digest)))
+        gate = self._services.files.gate
+        return not gate.has_sent_enough_copies_of_file(digest, size_bytes, other_holders, state.artifact_rules)
