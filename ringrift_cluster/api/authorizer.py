@@ -150,7 +150,10 @@ class Authorizer:
             return self._find_token_record(secret) if is_api_token else None
         token = self._find_token_record(secret)
         if token is None:
-            raise self._build_unknown_token_error(request, route, "the token is not known to this node")
+            message = "the token is not known to this node"
+            if self._root is None:
+                message += ", which cannot verify the root token; use a token from `cluster tokens add`, or a voter"
+            raise self._build_unknown_token_error(request, route, message)
         return token
 
     def _authenticate_relayed_caller(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:

@@ -132,6 +132,7 @@ async def forward_request(call: RequestContext, node: str, request: ForwardedReq
                 call, node, request
             )
         except RetryableForwardError as problem:
+            _raise_if_node_has_left(call, node)
             if services.monotonic_s() > deadline_s:
                 raise Problem(problem.code, problem.detail) from None
         else:
@@ -141,6 +142,21 @@ async def forward_request(call: RequestContext, node: str, request: ForwardedReq
                 else await _raise_error_response_unless_probe(node, request, response)
             )
         await asyncio.sleep(PAUSE_S)
+
+
+def _raise_if_node_has_left(call: RequestContext, node: str) -> None:
+    """Raise Problem if the node announced its departure, because waiting for its tunnel is then useless."""
+    state = call.services.replica.live_state()
+    peer = state.peers.get(node) if state is not None else None
+    if peer is None or not peer.left:
+        return
+    if peer.ephemeral:
+        raise Problem(
+            Code.NOT_FOUND,
+            f"the ephemeral node {node!r} has left the cluster ({peer.left}), and its job logs have left with it; "
+            "`ringrift-node jobs show JOB` still shows the outcome of a job",
+        )
+    raise Problem("unreachable", f"node {node!r} has left the cluster ({peer.left}); start it again to reach it")
 
 
 def check_forwarding_allowed(call: RequestContext, request: ForwardedRequest) -> AllowedRoute:

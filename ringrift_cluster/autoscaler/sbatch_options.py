@@ -54,6 +54,7 @@ class _SbatchOptionParser(argparse.ArgumentParser):
 def derive_requested_resources(words: list[str], stated_gpus: int | None = None) -> RequestedResources:
     """Return the resources that `sbatch` arguments request. `stated_gpus` overrides the number of GPUs."""
     options = _parse_options(words)
+    # With both options, versions of Slurm differ, and all of them grant at least the CPUs of --ntasks.
     tasks = options.ntasks or options.ntasks_per_node
     gpus = _count_requested_gpus(options, tasks) if stated_gpus is None else stated_gpus
     tasks = tasks or options.ntasks_per_gpu * gpus or 1
@@ -114,6 +115,9 @@ def _reject_words_without_option(words: list[str]) -> None:
 def _count_requested_gpus(options: argparse.Namespace, tasks: int) -> int:
     gpus_per_task = _count_gpus("--gpus-per-task", options.gpus_per_task)
     gpus_per_task = gpus_per_task or _count_resource(options.tres_per_task, "gpu")
+    if gpus_per_task:
+        # Slurm 22.05 does not derive the number of tasks from --gpus, and grants only the GPUs of the tasks.
+        return gpus_per_task * max(tasks, 1)
     minimum_sockets = options.sockets_per_node.partition("-")[0]
     sockets = int(minimum_sockets) if minimum_sockets.isdecimal() else 1
     gpus = max(
@@ -121,7 +125,6 @@ def _count_requested_gpus(options: argparse.Namespace, tasks: int) -> int:
         _count_gpus("--gpus-per-node", options.gpus_per_node),
         _count_gpus("--gpus-per-socket", options.gpus_per_socket) * sockets,
         _count_resource(options.gres, "gpu"),
-        gpus_per_task * max(tasks, 1),
     )
     if not gpus and options.ntasks_per_gpu:
         return math.ceil(tasks / int(options.ntasks_per_gpu))

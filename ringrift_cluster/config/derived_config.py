@@ -27,9 +27,9 @@ from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
     choose_ephemeral_node_defaults,
-    derive_settings_from_join_value,
+    derive_settings_from_join_details,
     has_inherited_temporary_data_dir,
-    read_join_value,
+    read_join_details,
 )
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
@@ -117,8 +117,8 @@ class NodeConfig(Settings):
 def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
     """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
     settings = load_node_settings(flags, config)
-    if (join_value := read_join_value(settings)) is not None:
-        flags = {**flags, **derive_settings_from_join_value(settings, join_value)}
+    if (join_details := read_join_details(settings)) is not None:
+        flags = {**flags, **derive_settings_from_join_details(settings, join_details)}
         settings = load_node_settings(flags, config)
     check_ephemeral_settings(settings)
     if defaults := choose_ephemeral_node_defaults(settings):
@@ -128,7 +128,7 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
     joined = has_stored_node_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = resolve_cli_environment_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
-    ca_text = join_value.ca if join_value is not None else extract_certificates(shell.settings.get("tls_ca", ""))
+    ca_text = join_details.value.ca if join_details else extract_certificates(shell.settings.get("tls_ca", ""))
     if shell.settings or ca_text:
         ca_setting = {"tls_ca": data_dir / CA_FILE} if ca_text else {}
         settings = load_node_settings({**flags, **shell.settings, **ca_setting}, config)

@@ -7,20 +7,38 @@ import secrets
 import tempfile
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from ringrift_cluster.config.members import SettingsError, read_secret
+from pydantic import SecretStr
+
+from executors.storage.disk_errors import diagnose_error
+from executors.text import files as text_files
+from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Role, Settings
-from ringrift_cluster.security.join_value import JoinValue, decode_join_value
+from ringrift_cluster.security.join_value import (
+    LABELS_VARIABLE,
+    VARIABLE,
+    JoinValue,
+    decode_join_value,
+    parse_join_variables,
+)
 from ringrift_cluster.security.secret_text import clean_secret
 
 #: The environment variable in which a node tells itself, across a restart, that it chose its data directory.
 _TEMPORARY_DIR_VARIABLE = "_RINGRIFT_TEMPORARY_DIR"
+_BYTE_ORDER_MARK = "\ufeff"
 
 
-def read_join_value(settings: Settings) -> JoinValue | None:
+class JoinDetails(NamedTuple):
+    """A join value, and the comma-separated labels that `nodes join-command --env` printed with it."""
+
+    value: JoinValue
+    labels: str
+
+
+def read_join_details(settings: Settings) -> JoinDetails | None:
     """Return the node's join value, or None. Raises SettingsError if it is damaged or contradicts another setting."""
-    secret = settings.join or read_secret(settings.join_file, "join_file", clean_secret)
+    secret = settings.join or _read_join_file(settings.join_file)
     if secret is None:
         return None
     for name in ("auth_token", "auth_token_file", "join_token", "join_token_file", "tls_ca"):
@@ -29,15 +47,35 @@ def read_join_value(settings: Settings) -> JoinValue | None:
     if "ephemeral" in settings.model_fields_set and not settings.ephemeral:
         raise SettingsError("A join value admits only ephemeral nodes; remove the setting `ephemeral = false`.")
     try:
-        return decode_join_value(clean_secret(secret.get_secret_value()))
+        variables = parse_join_variables(secret.get_secret_value().replace(_BYTE_ORDER_MARK, ""))
+        value = decode_join_value(clean_secret(variables[VARIABLE]))
     except ValueError as error:
-        raise SettingsError(f"Invalid RINGRIFT_JOIN or join_file: {error}.") from None
+        source = VARIABLE if settings.join else f"join_file {settings.join_file}"
+        raise SettingsError(f"Invalid {source}: {error}.") from None
+    return JoinDetails(value, variables.get(LABELS_VARIABLE, ""))
 
 
-def derive_settings_from_join_value(settings: Settings, value: JoinValue) -> dict[str, Any]:
-    """Return the settings that a join value implies, except for the CA. An explicit voter list takes precedence."""
+def _read_join_file(path: Path | None) -> SecretStr | None:
+    """Read the file without trimming it, so that errors have the right line numbers. Raises SettingsError."""
+    if path is None:
+        return None
+    try:
+        return SecretStr(text_files.read(path))
+    except OSError as error:
+        raise SettingsError(f"join_file {path} cannot be read ({diagnose_error(path, error)}).") from error
+    except ValueError as error:
+        raise SettingsError(f"join_file {path} cannot be used: {error}.") from error
+
+
+def derive_settings_from_join_details(settings: Settings, details: JoinDetails) -> dict[str, Any]:
+    """Return the settings that a join value implies, except for the CA.
+
+    An explicit voter list takes precedence, and the labels are added to the node's other labels.
+    """
+    value = details.value
+    labels = tuple(dict.fromkeys([*settings.labels, *details.labels.replace(",", " ").split()]))
     voters = settings.cluster or tuple(f"{node}={address}" for node, address in value.voters.items())
-    return {"cluster": voters, "join_token": value.token, "ephemeral": True}
+    return {"cluster": voters, "join_token": value.token, "ephemeral": True, "labels": labels}
 
 
 def check_ephemeral_settings(settings: Settings) -> None:

@@ -7,6 +7,7 @@ script that `nodes join-command` prints decodes the same format.
 from __future__ import annotations
 
 import base64
+import re
 import zlib
 
 import msgspec
@@ -15,7 +16,14 @@ from statemachine.errors import UNDECODABLE
 
 PREFIX = "rr1_"
 VARIABLE = "RINGRIFT_JOIN"
+LABELS_VARIABLE = "RINGRIFT_LABELS"
 MAX_DECODED_BYTES = 1 << 20
+
+#: Splits a line at each `NAME=` or `export NAME=`, and keeps the name.
+_ASSIGNMENT = re.compile(r"(?:^|\s)(?:export\s+)?([A-Z][A-Z0-9_]{0,63})\s*=")
+_COMMENT = re.compile(r"(?:^|\s)#.*")
+#: A part of a join value, which an editor or a mail program may have wrapped.
+_VALUE_PART = re.compile(r"""[\w\s'"-]*=*['"]?""")
 
 
 class JoinValue(msgspec.Struct, frozen=True):
@@ -32,12 +40,50 @@ class JoinValue(msgspec.Struct, frozen=True):
         return PREFIX + base64.urlsafe_b64encode(zlib.compress(msgspec.json.encode(self), 9)).decode().rstrip("=")
 
 
+def parse_join_variables(text: str) -> dict[str, str]:
+    """Return the variables in the output of `nodes join-command --env`, or in a bare join value.
+
+    The text may have the comments, quotes and `export` prefixes of an environment file. Raises ValueError with a
+    message that contains no values.
+    """
+    variables: dict[str, str] = {}
+    name = VARIABLE
+    for number, line in enumerate(text.splitlines(), start=1):
+        if " sh -c " in line and not line.lstrip().startswith("#"):
+            raise ValueError(f"line {number} is a shell command; run it, or use `nodes join-command --env`")
+        leading_text, *assignments = _ASSIGNMENT.split(_COMMENT.sub("", line).strip())
+        if leading_text:
+            if name != VARIABLE or not _VALUE_PART.fullmatch(leading_text):
+                raise ValueError(f"line {number} is neither part of a join value nor a variable such as {VARIABLE}=...")
+            variables[name] = variables.get(name, "") + leading_text
+        for name, value in zip(assignments[::2], assignments[1::2], strict=True):
+            if name not in (VARIABLE, LABELS_VARIABLE):
+                raise ValueError(
+                    f"line {number} sets {name}, but only {VARIABLE} and {LABELS_VARIABLE} are read here; "
+                    "set it in the node's environment instead"
+                )
+            if name in variables:
+                raise ValueError(f"line {number} sets {name} a second time; keep only one value")
+            variables[name] = value.strip()
+    if VARIABLE not in variables:
+        raise ValueError("there is no join value; create one with `ringrift-node nodes join-command --env`")
+    return {name: _remove_quotes(name, value) for name, value in variables.items()}
+
+
+def _remove_quotes(name: str, value: str) -> str:
+    if name == VARIABLE or not value.startswith(("'", '"', "\u2018", "\u201c")):
+        return value
+    if len(value) < 2 or value[0] not in "'\"" or value[-1] != value[0]:
+        raise ValueError(f"the quotes around the value of {name} do not match; use plain quotes or none")
+    return value[1:-1]
+
+
 def decode_join_value(text: str) -> JoinValue:
-    """Decode a join value, ignoring line breaks, quotes and a leading `RINGRIFT_JOIN=`.
+    """Decode a join value, ignoring white space and quotes.
 
     Raises ValueError with a message that does not contain the value.
     """
-    compact = "".join(text.split()).removeprefix(f"{VARIABLE}=").strip("'\"")
+    compact = "".join(text.split()).strip("'\"")
     if not compact.startswith(PREFIX):
         raise ValueError(f"a join value starts with {PREFIX}; create one with `ringrift-node nodes join-command`")
     try:

@@ -135,7 +135,7 @@ async def _read_local_log(logs: JobLogReader, job_id: str, query: JobLogQuery) -
 
 async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
-    node = await read_state(call, lambda state: _find_node_storing_logs(state, _require_job(state, job_id).peer))
+    node = await read_state(call, lambda state: _require_node_storing_logs(state, _require_job(state, job_id)))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
@@ -159,7 +159,7 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
 
     def read_job_and_node(state: State) -> tuple[Job, str]:
         job = _require_job(state, job_id)
-        return job, _find_node_storing_logs(state, job.peer)
+        return job, _require_node_storing_logs(state, job)
 
     job, node = await read_state(call, read_job_and_node)
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
@@ -189,10 +189,18 @@ def get_job(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     return JobView(_annotate_job_waiting_for_build(state, job), state.work.get(job.work))
 
 
-def _find_node_storing_logs(state: State, peer: str) -> str:
-    """Return the node that stores the job logs of `peer`. For an SSH host, this is the host's gateway node."""
-    host = state.host(peer)
-    return peer if host is None else host.gateway
+def _require_node_storing_logs(state: State, job: Job) -> str:
+    """Return the node that stores a job's logs. For an SSH host, this is the host's gateway node."""
+    host = state.host(job.peer)
+    if host is not None:
+        return host.gateway
+    if job.peer not in state.peers and not job.claim:
+        raise Problem(
+            Code.NOT_FOUND,
+            f"the logs of job {job.job!r} were stored on {job.peer!r}, which is no longer part of the cluster; "
+            f"`ringrift-node jobs show {job.job}` still shows the job's outcome",
+        )
+    return job.peer
 
 
 def _require_job(state: State, job_id: str) -> Job:

@@ -19,7 +19,7 @@ from ringrift_cluster.config.members import SettingsError, is_loopback
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.join_line import format_join_shell_command
 from ringrift_cluster.protocol.tokens import NewToken
-from ringrift_cluster.security.join_value import VARIABLE, JoinValue
+from ringrift_cluster.security.join_value import LABELS_VARIABLE, VARIABLE, JoinValue
 from ringrift_cluster.security.trust import extract_certificates
 from statemachine.types import Scope
 
@@ -78,7 +78,7 @@ def print_join_command(
     )
     token = call.client.token_create(request)
     value = JoinValue({node: url.netloc for node, url in urls.items()}, ca, token.secret).encode()
-    variables = {VARIABLE: value} | ({"RINGRIFT_LABELS": ",".join(label_list)} if label_list else {})
+    variables = {VARIABLE: value} | ({LABELS_VARIABLE: ",".join(label_list)} if label_list else {})
     line = format_join_shell_command(variables, ["--extra", extra] if extra else [])
     if call.as_json:
         call.emit(JoinCommand(token.name, value, line), lambda _: ())

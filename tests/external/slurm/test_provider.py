@@ -63,7 +63,7 @@ def wait_for_reason(reason: str) -> dict[str, str]:
         "--ntasks=4 --gpus-per-task=1 --cpus-per-task=2",
         "--tasks-per-node=2 --gpus-per-task=2 --mem-per-gpu=3G",
         "--gpus=2 --gpus-per-task=1 -c3",
-        "-n2 --ntasks-per-node=4 --gpus-per-node=3",
+        "--ntasks-per-node=4 --gpus-per-node=3",
         "-G2 --ntasks-per-gpu=3",
         "-n4 --ntasks-per-gpu=2",
         "-G3 --cpus-per-gpu=2 --mem-per-cpu=512",

@@ -60,6 +60,46 @@ def test_a_join_file_is_read_in_any_usual_form(tmp_path: Path, form: str, encodi
     assert load_node_config({"join_file": tmp_path / "join"}).ca_text == VALUE.ca
 
 
+@pytest.mark.parametrize(
+    "form",
+    [
+        "RINGRIFT_JOIN={}\nRINGRIFT_LABELS=vast,eu\n",
+        "\ufeff# from v1\r\n\r\nexport RINGRIFT_LABELS='vast,eu' # two\r\n export RINGRIFT_JOIN = \"{}\"\r\n",
+        'RINGRIFT_JOIN={} RINGRIFT_LABELS="vast, eu"',
+        "{:.70}\n  {rest}\n#RINGRIFT_LABELS=old\nRINGRIFT_LABELS=vast,eu",
+    ],
+)
+def test_the_labels_next_to_a_join_value_are_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, form: str):
+    text = form.format(VALUE.encode(), rest=VALUE.encode()[70:])
+    (tmp_path / "join").write_bytes(text.encode())
+    config = load_node_config({"join_file": tmp_path / "join", "labels": "big,vast"})
+    assert (config.ca_text, sorted(config.labels)) == (VALUE.ca, ["big", "eu", "vast"])
+    monkeypatch.setenv("RINGRIFT_JOIN", text)
+    assert sorted(load_node_config({}).labels) == ["eu", "vast"]
+
+
+@pytest.mark.parametrize(
+    ("form", "named"),
+    [
+        ("RINGRIFT_JOIN={0}\nRINGRIFT_AUTH_TOKEN={0}", "line 2 .*RINGRIFT_AUTH_TOKEN"),
+        ("\n{0}\nRINGRIFT_JOIN={0}", "line 3 .*RINGRIFT_JOIN"),
+        ("{0}\nringrift_labels=vast", "line 2"),
+        ("{0}\nRINGRIFT_LABELS=vast,\neu", "line 3"),
+        ("{0}\nThis secret expires in 7d.", "line 2"),
+        ("RINGRIFT_JOIN={0} RINGRIFT_LABELS=vast sh -c 'true'", "line 1 .*--env"),
+        ("{0}\nRINGRIFT_LABELS='vast", "RINGRIFT_LABELS"),
+        ("{0}\nRINGRIFT_LABELS=" + "x" * 300, "labels"),
+        ("# {0}\nRINGRIFT_LABELS=vast", "join-command"),
+        ("", "join-command"),
+    ],
+)
+def test_nothing_in_a_join_file_is_ignored_and_no_secret_is_shown(tmp_path: Path, form: str, named: str):
+    (tmp_path / "join").write_text(form.format(VALUE.encode()))
+    with pytest.raises(SettingsError, match=named) as raised:
+        load_node_config({"join_file": tmp_path / "join"})
+    assert VALUE.encode()[4:24] not in str(raised.value)
+
+
 def test_a_damaged_join_value_is_rejected_without_being_shown(monkeypatch: pytest.MonkeyPatch):
     rng, text = random.Random(1), VALUE.encode()
     for _ in range(200):

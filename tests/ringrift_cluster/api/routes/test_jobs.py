@@ -1,12 +1,17 @@
-"""Tests of pagination through all running jobs."""
+"""Tests of pagination through all running jobs, and of the logs of jobs whose node is gone."""
 
 from __future__ import annotations
 
 import httpx
 import pytest
+from msgspec.structs import asdict
 
-from statemachine.commands.work import AddWork, ClaimWork
+from ringrift_cluster.api.context import Services
+from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
+from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
+from tests.support.fake_voters import FakeNetwork
 from tests.support.memory_replica import MemoryReplica
+from tests.support.state_machine import join_node
 
 pytestmark = pytest.mark.anyio
 
@@ -34,3 +39,24 @@ async def test_pagination_lists_each_job_once_while_new_jobs_start(
     assert not after
     assert len(found) == len(set(found))
     assert before <= set(found)
+
+
+@pytest.mark.usefixtures("newest")
+@pytest.mark.parametrize("resource", ["log", "losses"])
+@pytest.mark.parametrize(
+    ("case", "code"), [("ephemeral", "not_found"), ("retired", "not_found"), ("permanent", "unreachable")]
+)
+async def test_a_node_that_has_left_is_not_waited_for(
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica, resource: str, case: str, code: str
+) -> None:
+    join = JoinEphemeralPeer(**asdict(join_node("pod"))) if case == "ephemeral" else join_node("pod")
+    replica.commit_commands(join, PlaceWork("sp-9", "pod", 1), LeavePeer("pod", 1, "its time was up"))
+    if case == "retired":
+        replica.commit_commands(RemovePeer("pod"))
+    network = FakeNetwork()
+    network.down.add("10.0.0.2")
+    services.links.http = httpx.AsyncClient(transport=network)
+    problem = (await client.get(f"/jobs/sp-9.1/{resource}")).json()
+    assert problem["code"] == code
+    assert "pod" in problem["detail"]
+    assert len(network.requests) <= 1
