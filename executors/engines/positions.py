@@ -13,7 +13,9 @@ from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
+from executors.engines.appearance import Appearance, Column, Row, check_appearance
 from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 
@@ -22,8 +24,6 @@ MAX_POSITIONS, MAX_BYTES = 5_000, 8 * 1024 * 1024
 EMPTY, OUTSIDE = ".", " "
 
 Share = Annotated[float, Meta(ge=0, le=1)]
-Row = Annotated[int, Meta(ge=0, le=255)]
-Column = Annotated[int, Meta(ge=0, le=255)]
 Words = Annotated[str, Meta(max_length=500)]
 
 
@@ -55,6 +55,14 @@ class Position(Struct, frozen=True, omit_defaults=True):
     highlight: tuple[tuple[Row, Column], ...] = ()
     #: In the first position: the number of earlier moves that the game record omits, such as a random opening.
     ply: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    #: In the first position: how the board is drawn.
+    appearance: Appearance | None = None
+    #: In the first position: the name of each player, such as an engine and its version.
+    players: Annotated[tuple[Annotated[str, Meta(max_length=100)], ...], Meta(max_length=9)] = ()
+
+    def __post_init__(self) -> None:
+        if self.appearance is not None:
+            check_appearance(self.appearance, self.board, self.grid)
 
 
 class InvalidGameRecordError(Exception):
@@ -95,10 +103,29 @@ def describe_game_result(last: Position) -> str:
     return "a draw" if len(winners) == len(last.value) else f"players {' and '.join(winners)} drew"
 
 
-def render_board_text(position: Position) -> list[str]:
-    """Render the board as text lines, with the move in brackets. Hexagonal columns are offset by half a cell."""
+def keep_last_positions(positions: tuple[Position, ...], count: int) -> tuple[Position, ...]:
+    """Return the last `count` positions as a game of their own, whose opening consists of the omitted moves."""
+    first = positions[0]
+    kept = positions[-count:]
+    ply = first.ply + len(positions) - len(kept)
+    appearance = first.appearance
+    if appearance is not None:
+        try:
+            check_appearance(appearance, kept[0].board, kept[0].grid)
+        except ValueError:  # The board has changed its size during the game.
+            appearance = None
+    return replace(kept[0], ply=ply, appearance=appearance, players=first.players), *kept[1:]
+
+
+def render_board_text(position: Position, appearance: Appearance | None = None) -> list[str]:
+    """Render the board as text lines, with the move in brackets. Hexagonal columns are offset by half a cell.
+
+    `appearance` is that of the game's first position.
+    """
     if position.grid == "text":
         return list(position.board)
+    if appearance is not None and _has_coordinates_for_text(position, appearance):
+        return _render_board_with_coordinates(position, appearance)
     labels = {(row, column): text for row, column, text in position.labels}
     width = 1 + max(map(len, labels.values()), default=0)
     move = set(position.move)
@@ -115,6 +142,40 @@ def render_board_text(position: Position) -> list[str]:
                 line = step * row + (column if step == 2 else 0)
                 lines[line][column] = f"[{content}]" if (row, column) in move else f" {content} "
     return _trim_and_dedent(["".join(line).rstrip() for line in lines])
+
+
+def _has_coordinates_for_text(position: Position, appearance: Appearance) -> bool:
+    has_straight_rows = position.grid == "square" or appearance.surface == "rhombus"
+    has_all_names = len(appearance.columns) == max(map(len, position.board))
+    return has_straight_rows and has_all_names and len(appearance.rows) in (0, len(position.board))
+
+
+def _render_board_with_coordinates(position: Position, appearance: Appearance) -> list[str]:
+    """Render a board below its column names. Each row of a rhombus is shifted by half a cell."""
+    symbols = [list(row) for row in position.board]
+    for row, column, label in position.labels:
+        if row >= len(symbols) or column >= len(symbols[row]) or label == appearance.name_cell(row, column):
+            continue
+        symbol = symbols[row][column]
+        colors = dict(zip("123456789", appearance.colors, strict=False))
+        if appearance.pieces == "chess" and colors.get(symbol) in ("white", "black"):
+            symbols[row][column] = label.upper() if colors[symbol] == "white" else label.lower()
+        else:
+            symbols[row][column] = symbol + label
+    is_rhombus = appearance.surface == "rhombus"
+    width = max(len(text) for row in (*symbols, appearance.columns) for text in row)
+    gap = " " * (width % 2 if is_rhombus else 0)  # Half a cell must be a whole number of characters.
+    name_width = max(map(len, appearance.rows), default=0)
+    lines = [" " * name_width + gap.join(f" {name:^{width}} " for name in appearance.columns)]
+    for row, texts in enumerate(symbols):
+        indent = " " * (row * (width + 2 + len(gap)) // 2 if is_rhombus else 0)
+        name = appearance.rows[row] if appearance.rows else ""
+        cells = (
+            f"[{text:^{width}}]" if (row, column) in position.move else f" {text:^{width}} "
+            for column, text in enumerate(texts)
+        )
+        lines.append(f"{indent}{name:>{name_width}}{gap.join(cells)}")
+    return [line.rstrip() for line in lines]
 
 
 def _trim_and_dedent(lines: Sequence[str]) -> list[str]:

@@ -17,7 +17,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from executors.engines.positions import Column, Position, Row
+from executors.engines.appearance import Column, Row
+from executors.engines.positions import Position
 from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 

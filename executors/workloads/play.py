@@ -92,22 +92,26 @@ class OpenSpielPlayer(TimedSearch[OpenSpielState]):
         game, view = self._game, self._view
         state = game.start(1)
         for move in moves:
-            actions = {name: action for action, name in view.move_names(state).items()}
-            if move not in actions:
-                reason = "it is not a legal move" if actions else "the game is already over"
+            action = view.find_action(state, move)
+            if action is None:
+                reason = "the game is already over" if state.done[0] else "it is not a legal move"
                 raise BadMove(f"cannot play the move {move!r}: {reason}")
-            state = game.step(state, np.array([actions[move]]))
+            state = game.step(state, np.array([action]))
+        position = view.position(state)
         if state.done[0]:
-            return Turn(**asdict(view.position(state)) | {"value": shares(game.scores(state)[0])})
+            return replace(Turn(**asdict(position)), value=shares(game.scores(state)[0]), appearance=view.appearance)
         result, names = self._search_within_time_budget(state), view.move_names(state)
         choice = int(result.action[0])
+        # Clients that do not know `appearance` have no coordinates, so the empty cells carry their names.
+        cell_names = tuple((*cell, name) for action, name in names.items() for cell in view.cells(action))
         return replace(
             Turn(**asdict(view.with_move(state, choice, result.policy[0]))),
             move=(),
             text=names[choice],
-            labels=tuple((*cell, name) for action, name in names.items() for cell in view.cells(action)),
+            labels=position.labels + cell_names,
+            appearance=view.appearance,
             value=shares(self._estimate_player_scores(state, int(state.mover[0]), float(result.score[0]))),
-            moves={name: view.cells(action) for action, name in names.items()},
+            moves={name: view.locate_move(state, action) for action, name in names.items()},
             choice=names[choice],
         )
 
@@ -127,7 +131,8 @@ class ModelPlayer(TimedSearch[Drop]):
             state = game.step(state, np.array([self._parse_move(state, move)]))
         board = grid.lines(state.cells[0])
         if game.done(state)[0]:
-            return Turn(board, grid.kind, value=shares(game.scores(state)[0]))
+            scores, winning_cells = shares(game.scores(state)[0]), grid.find_winning_cells(state.cells[0])
+            return Turn(board, grid.kind, value=scores, highlight=winning_cells, appearance=grid.appearance)
         result, mover = self._search_within_time_budget(state), int(game.mover(state)[0])
         policy = result.policy[0]
         landing = {int(column): grid.landing(state, 0, int(column)) for column in np.flatnonzero(game.legal(state)[0])}
@@ -135,6 +140,7 @@ class ModelPlayer(TimedSearch[Drop]):
             board,
             grid.kind,
             player=mover + 1,
+            appearance=grid.appearance,
             text=f"column {result.action[0] + 1}",
             policy=tuple(
                 (*cell, round(min(float(policy[column]), 1.0), 3))

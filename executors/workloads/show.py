@@ -56,7 +56,9 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
     estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply, movers)
     positions = [
         replace(
-            view.position(state), move=view.cells(action), text=f"{view.move_names(state)[action]} (random opening)"
+            view.position(state),
+            move=view.locate_move(state, action),
+            text=f"{view.move_names(state)[action]} (random opening)",
         )
         for state, action in zip(states, actions[:opening_plies], strict=False)
     ]
@@ -65,6 +67,7 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
         policy[rows.choices[row, is_legal]] = rows.policy[row, is_legal]
         value = () if np.isnan(estimates[row]).any() else shares(np.roll(estimates[row], movers[row]))
         positions.append(replace(view.with_move(state, action, policy), value=value))
+    positions[0] = replace(positions[0], appearance=view.appearance)
     # Release 0.4.0 cut some games off early, as a draw, so the rules may still have a player to move.
     return [*positions, replace(view.position(states[-1]), player=0, value=shares(game.scores(states[-1])[0]))]
 
@@ -81,8 +84,7 @@ def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Positi
     estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
     outcome = np.roll(rows.score[-1], movers[-2])
     grid = Grid(game)
-    is_winning_line = (states.cells[-1][game.winning_lines] == movers[-2] + 1).all(1)
-    winning_cells = tuple(map(grid.coordinates, np.unique(game.winning_lines[is_winning_line]).tolist()))
+    winning_cells = grid.find_winning_cells(states.cells[-1])
     return [
         Position(
             board=grid.lines(states.cells[ply]),
@@ -96,6 +98,7 @@ def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Positi
             ),
             value=() if np.isnan(estimates[ply]).any() else shares(np.roll(estimates[ply], mover)),
             ply=0 if ply else int(states.heights[0].sum()),
+            appearance=None if ply else grid.appearance,
         )
         for ply, mover in enumerate(movers[:-1])
     ] + [Position(board=grid.lines(states.cells[-1]), grid=grid.kind, value=shares(outcome), highlight=winning_cells)]

@@ -2,117 +2,102 @@
 // the file.
 
 import { h } from "./dom.js";
-import { board, pieceIcon } from "./boards.js";
-import { sparkline } from "./chart.js";
 import { isGame, parentGame } from "./branch_groups.js";
-import { countMoves, sortedGames } from "./game_sorting.js";
-import { readCached, store, toLocalTime } from "./polling.js";
+import { describeGame, gameAddress, isRecordText } from "./game_facts.js";
+import { gameGallery } from "./game_gallery.js";
+import { countPlayers } from "./game_panel.js";
+import { hasScope, readCached, store, toLocalTime } from "./polling.js";
+import { replaySection } from "./replay.js";
 import { capitalize, formatTime, join, number, pluralize } from "./text.js";
+import { configNames, scrollable } from "./widgets.js";
 
-const MAX_FILES = 12;
-/** The game that is displayed, and the index of the current position. */
-let replay = { game: null, positionIndex: 0 };
+const MAX_FILES = 100;
+const MAX_MODELS = 12;
+const RETRY_INTERVAL_MS = 1_000;
+/** The file that is displayed for a URL that names none. It stays when newer games arrive. */
+let defaultFile = { name: null, file: "" };
 
-const gameAddress = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
-
-function goToPosition(to) {
-  const last = (replay.game?.positions.length ?? 1) - 1;
-  replay.positionIndex = Math.min(Math.max(to, 0), last);
-  dispatchEvent(new Event("draw"));
-}
-
-const KEYS = { ArrowLeft: () => replay.positionIndex - 1, ArrowRight: () => replay.positionIndex + 1, Home: () => 0, End: () => Infinity };
-
-addEventListener("keydown", (event) => {
-  const getTarget = KEYS[event.key];
-  const shouldIgnore = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
-  if (!getTarget || shouldIgnore || !replay.game || !document.getElementById("games")) return;
-  event.preventDefault();
-  goToPosition(getTarget());
+addEventListener("hashchange", () => {
+  if (!location.hash.startsWith("#games")) defaultFile = { name: null, file: "" };
 });
 
-/** Render each player's final or expected score. `playerLabel` returns the name to display for a player number. */
-export const scoreBars = (value, playerLabel = (player) => `player ${player}`) => (value ?? []).map((score, index) =>
-  h("li", null, pieceIcon(index + 1), `${playerLabel(index + 1)} `, h("progress", { value: score, max: 1, "aria-label": playerLabel(index + 1) }), ` ${Math.round(100 * score)} %`));
+const formatFileTime = (file) => formatTime(toLocalTime(file.created_at_ms));
 
-function boardSection({ positions, result }) {
-  const position = positions[replay.positionIndex];
-  const moveCount = countMoves(positions);
-  const openingMoves = positions[0].ply ?? 0;
-  const moveNumber = openingMoves + replay.positionIndex + 1;
-  const isFinal = moveNumber > moveCount;
-  const statusText = isFinal ? capitalize(result || "the game is over") : `${position.player ? `Player ${position.player}` : "A player"} plays ${position.text || "in the dashed cell"}`;
-  const stepButton = (title, label, to) => h("button", { "aria-label": label, onclick: () => goToPosition(to) }, title);
-  const scores = positions.map(({ value }) => value?.[0] ?? null);
-  return h("section", null,
-    h("p", { class: "turn", role: "status" }, !isFinal && position.player ? pieceIcon(position.player) : null, statusText),
-    board(position, positions[replay.positionIndex - 1], isFinal ? "The final position" : `The board before move ${moveNumber}`),
-    h("p", { class: "steps-of-game" },
-      stepButton("⇤", "First position", 0), stepButton("←", "Previous move", replay.positionIndex - 1),
-      h("span", null, isFinal ? `final position, after ${pluralize(moveCount, "move")}` : `move ${number(moveNumber)} of ${number(moveCount)}`),
-      stepButton("→", "Next move", replay.positionIndex + 1), stepButton("⇥", "Final position", Infinity)),
-    position.value && h("ul", { class: "expected", "aria-label": isFinal ? "Result" : "Expected score" }, scoreBars(position.value)),
-    scores.filter((value) => value !== null).length > 2 && [h("h2", null, "Expected score of player 1 by move"), sparkline(scores, "Expected score of player 1")],
-    openingMoves > 0 && h("p", { id: "opening", class: "dim" }, `The replay starts after an opening of ${pluralize(openingMoves, "move")}, which the file does not record.`),
-    h("p", { class: "dim" }, "Use the arrow keys to step through the game. A dashed outline marks the move played, and shading shows the policy (move probabilities)."));
-}
-
-/** Return whether a game is the text of a record, such as PGN, instead of a sequence of positions. */
-const isRecordText = (game) => game?.positions.length === 1 && game.positions[0].grid === "text" && !game.result;
-
-const recordSection = ({ positions: [record] }) => h("section", null,
+const recordSection = ({ positions: [record] }) => h("section", { class: "card game-record" },
   h("pre", { class: "lines", tabindex: 0 }, record.board.join("\n")),
   record.text && h("p", { id: "record-note", class: "dim" }, capitalize(record.text)));
 
-function gameList(config, files, selectedFile, gameNumber, isSortable) {
+/** Name the players. Training data comes from self-play, so the file's model played every side. */
+const namePlayers = ({ positions }, file) => positions[0].players ?? Array(countPlayers(positions)).fill(file && file.kind !== "records" ? file.model : "");
+
+/** Summarize the newest files with one row for each model. */
+function modelTable(config, files, selectedFile) {
+  const periods = store.champions?.configs[config]?.periods ?? [];
+  const groups = [...Map.groupBy(files, ({ model, kind }) => model || (kind === "records" ? "Game records" : "Unknown model"))].slice(0, MAX_MODELS);
+  const findRating = (title) => periods.findLast(({ generation }) => `g${generation}` === title)?.elo;
+  const hasRatings = groups.some(([title]) => findRating(title) !== undefined);
+  const rows = groups.map(([title, group]) => h("tr", { key: title },
+    h("td", null, h("a", { href: gameAddress(config, group[0].file, 1), "aria-current": group.some(({ file }) => file === selectedFile) ? "true" : null }, title)),
+    hasRatings && h("td", { class: "number" }, number(findRating(title))),
+    h("td", { class: "number" }, number(group.reduce((sum, { games: count }) => sum + count, 0) || null)),
+    h("td", { class: "number" }, formatFileTime(group[0]))));
+  return h("section", { key: "models", id: "games-by-model", class: "card" },
+    h("h2", null, "Games by model", files.length === MAX_FILES && h("small", null, `in the newest ${MAX_FILES} files`)),
+    scrollable("Games by model", h("table", null,
+      h("thead", null, h("tr", null, ["Model", hasRatings && "Elo", "Games", "Latest"].filter(Boolean).map((title, index) => h("th", { scope: "col", class: index ? "number" : null }, title)))),
+      h("tbody", null, rows))));
+}
+
+/** Render the menu of files and the links to the neighboring games. */
+function gameNavigation(config, files, selectedFile, gameNumber) {
   const gameCount = files.find(({ file }) => file === selectedFile)?.games ?? 0;
-  const gameLink = (title, to) => h("a", { class: "button", href: gameAddress(config, selectedFile, to) }, title);
-  return h("section", null,
-    h("p", { class: "choices" }, gameNumber > 1 && gameLink("Previous game", gameNumber - 1), (!gameCount || gameNumber < gameCount) && gameLink("Next game", gameNumber + 1),
-      h("span", { class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""} in this file`)),
-    isSortable && sortedGames(selectedFile, gameCount, (otherNumber) => gameAddress(config, selectedFile, otherNumber)),
-    h("h2", null, "Latest games"),
-    h("ul", { class: "next" }, files.map((gameFile) => h("li", { key: gameFile.file },
-      h("a", { href: gameAddress(config, gameFile.file, 1), "aria-current": gameFile.file === selectedFile ? "true" : null }, gameFile.model ? `${gameFile.model} played ${pluralize(gameFile.games, "game")}` : gameFile.games ? pluralize(gameFile.games, "game") : "games"),
-      h("span", { class: "dim" }, formatTime(toLocalTime(gameFile.created_at_ms)))))),
-    h("p", { class: "more" }, h("a", { class: "button", href: `#play/${encodeURIComponent(config)}` }, "Play against the champion")));
+  const gameLink = (title, to, isEnabled) => (isEnabled ? h("a", { key: title, class: "button", href: gameAddress(config, selectedFile, to) }, title) : h("button", { key: `no ${title}`, disabled: true }, title));
+  const options = files.map((entry) => [entry.file, join([formatFileTime(entry), entry.model, entry.games && pluralize(entry.games, "game")])]);
+  if (!files.some(({ file }) => file === selectedFile)) options.push([selectedFile, "Another file"]);
+  return h("div", { key: "navigation", class: "game-navigation" },
+    h("select", { name: "file", "aria-label": "File", controlled: true, onchange: ({ target }) => { location.hash = gameAddress(config, target.value, 1); } },
+      options.map(([value, title]) => h("option", { value, selected: value === selectedFile }, title))),
+    h("span", { class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""}`),
+    gameLink("Previous game", gameNumber - 1, gameNumber > 1), gameLink("Next game", gameNumber + 1, !gameCount || gameNumber < gameCount),
+    hasScope("submit") && !store.status.evaluation_only_configs.includes(config) && h("a", { key: "play", class: "button play-link", href: `#play/${encodeURIComponent(config)}` }, "Play against the champion"));
 }
 
 export const games = {
   title: "Games",
-  sources: () => [],
+  sources: () => ["champions"],
+  pollIntervalMs: (data) => data?.error?.code === "saturated" && RETRY_INTERVAL_MS,
   async load(name) {
-    const [requestedConfig, file, requestedNumber] = name.split("/");
-    const configs = Object.keys(store.status.totals).filter((key) => isGame(key, store.status.branches)).sort();
-    const config = requestedConfig || configs.find((key) => store.status.totals[key].games) || configs[0];
+    const [requestedConfig, requestedFile, requestedNumber] = name.split("/");
+    const configs = configNames().filter((key) => isGame(key, store.status.branches));
+    const config = requestedConfig || configs.find((key) => store.status.totals[key]?.games) || configs[0];
     if (!config) return { configs };
-    const { files } = await readCached(`games?config=${encodeURIComponent(config)}&limit=${MAX_FILES}`, 20);
-    // Keep the displayed game when newer games arrive, even if the URL selects no specific file.
-    const keepCurrentGame = !file && replay.name === name && replay.game;
-    const selectedFile = keepCurrentGame ? replay.game.file : file || files[0]?.file;
+    const { files } = await readCached(`games?config=${encodeURIComponent(config)}&limit=${MAX_FILES}`, 30, 120);
+    if (defaultFile.name !== name || !defaultFile.file) defaultFile = { name, file: files[0]?.file };
+    const selectedFile = requestedFile || defaultFile.file;
     if (!selectedFile) return { configs, config };
-    const gameNumber = keepCurrentGame ? replay.game.number : Number(requestedNumber) || 1;
+    const data = { configs, config, files, selectedFile, gameNumber: Number(requestedNumber) || 1 };
     try {
-      const game = await readCached(`games/${selectedFile}?number=${gameNumber}`, 3600);
-      if (replay.game !== game) replay = { name, game, positionIndex: keepCurrentGame ? replay.positionIndex : 0 };
-      return { configs, config, files, game };
+      return { ...data, game: await readCached(`games/${selectedFile}?number=${data.gameNumber}`, 3600) };
     } catch (error) {
       if (!error.status) throw error;
-      replay = { game: null, positionIndex: 0 };
-      return { configs, config, files, selectedFile, gameNumber, error };
+      if (error.code !== "saturated") defaultFile.file = "";
+      return { ...data, error };
     }
   },
-  draw(name, { configs, config, files, game, selectedFile, gameNumber, error }) {
-    const file = files?.find((entry) => entry.file === (game?.file ?? selectedFile));
-    const title = isRecordText(game) ? "Game record" : game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(countMoves(game.positions), "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
+  draw(name, { configs, config, files, selectedFile, gameNumber, game, error }) {
+    const file = files?.find((entry) => entry.file === selectedFile);
+    const isLoading = error?.code === "saturated";
+    const isReplay = Boolean(game) && !isRecordText(game);
+    const title = isReplay ? describeGame(game) : game ? "Game record" : isLoading ? "Loading the game…" : "No game to show";
     return [
       h("header", { class: "view-header" }, h("h1", null, title),
         h("p", { class: "choices" }, configs.map((key) => h("a", { class: "button", href: gameAddress(key), "aria-current": key === parentGame(config ?? "", store.status.branches) ? "page" : null }, key)))),
-      h("p", { class: "dim" }, join([config, file?.model && `played by ${file.model}`, file && formatTime(toLocalTime(file.created_at_ms))])),
       !files && h("p", null, config ? `No game files are stored for ${config}.` : "No games have been played yet."),
-      files && h("div", { class: "two game" },
-        isRecordText(game) ? recordSection(game) : game ? boardSection(game) : h("p", { class: error.code === "saturated" ? "dim" : "bad" }, error.message),
-        gameList(config, files, game?.file ?? selectedFile, game?.number ?? gameNumber, !isRecordText(game))),
+      files && [
+        gameNavigation(config, files, selectedFile, gameNumber),
+        isReplay ? replaySection(game, namePlayers(game, file)) : game ? recordSection(game) : h("section", { class: "card game-record" }, h("p", { class: isLoading ? "dim" : "bad" }, error.message)),
+        h("div", { key: "lists", class: "game-lists" }, isReplay && gameGallery(config, selectedFile, file?.games ?? 0, gameNumber), files.length > 0 && modelTable(config, files, selectedFile)),
+      ],
     ];
   },
 };

@@ -2,11 +2,13 @@
 
 import { h } from "./dom.js";
 import { post } from "./api.js";
-import { board, cellCenters, pieceIcon } from "./boards.js";
+import { nameSide, pieceIcon } from "./board_pieces.js";
+import { board } from "./boards.js";
 import { championHistory } from "./champions.js";
-import { sparkline } from "./chart.js";
 import { isGame } from "./branch_groups.js";
-import { scoreBars } from "./games.js";
+import { appearanceOf, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
+import { countPlayers, isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
+import { findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
 import { hasScope, store } from "./polling.js";
 import { capitalize, join, number, pluralize } from "./text.js";
 
@@ -16,30 +18,37 @@ const MAX_OPPONENTS = 8;
 /**
  * Create the state of a new game.
  *
- * `player` is the user's player number. `moves` holds the move names, and `turns` the position before each move and the
- * current position. `picked` lists the cells selected so far for the next move, and `cursor` is the cell that the
- * keyboard has selected.
+ * `player` is the user's player number, or 0 for the side that moves first. `moves` holds the move names, and `turns`
+ * the position before each move and the current position. `picked` lists the cells selected so far for the next move,
+ * and `cursor` is the cell that the keyboard has selected.
  */
 const newGame = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", pendingMoves: null, name: "", result: "", error: "" });
-let game = newGame(null, 1);
-let showHints = false;
+let game = newGame(null, 0);
+let showsHints = false;
+/** The cursor is hidden while the user plays with a mouse or by touch. */
+let usesKeyboard = false;
 
 const redraw = () => dispatchEvent(new Event("draw"));
 const currentTurn = () => game.turns.at(-1);
 const isUsersTurn = () => Boolean(currentTurn()?.moves) && !game.pendingMoves && currentTurn().player === game.player;
 const playAddress = (...parts) => `#play/${parts.map(encodeURIComponent).join("/")}`;
-const cellKey = ([row, column]) => `${row} ${column}`;
+const selectableCells = () => (isUsersTurn() ? findSelectableCells(currentTurn(), game.picked, appearanceOf(game.turns)) : new Map());
+const buttonMoves = () => (isUsersTurn() ? findButtonMoves(currentTurn(), game.picked) : []);
+const focusBoard = () => document.querySelector("#play .board-area")?.focus({ preventScroll: true });
 
 /** Send the moves so far and apply the model's reply. Stop retrying if the user has started another game. */
 async function requestReply(moves) {
   const requestedGame = game;
   const [config, model = "champion"] = requestedGame.address.split("/");
-  Object.assign(requestedGame, { pendingMoves: moves, picked: [], cursor: "", error: "" });
+  Object.assign(requestedGame, { pendingMoves: moves, picked: [], error: "" });
   redraw();
   while (game === requestedGame) {
     try {
-      const response = await post("games/play", { config, model, player: requestedGame.player, moves });
+      const response = await post("games/play", { config, model, player: requestedGame.player || 1, moves });
       Object.assign(requestedGame, { moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, pendingMoves: null });
+      // Player 1 does not start in every game, so take back any moves that the model made for the first side.
+      const [firstTurn] = response.positions;
+      if (!requestedGame.player) Object.assign(requestedGame, { player: firstTurn.player || 1 }, firstTurn.moves && { moves: [], turns: [firstTurn], result: "" });
     } catch (error) {
       if (error.code === "saturated") {
         await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
@@ -57,79 +66,97 @@ function startGame(address, player) {
   requestReply([]);
 }
 
+const findUsersLastTurn = () => game.turns.findLastIndex((turn, index) => index < game.moves.length && turn.player === game.player);
+
 function undo() {
-  const index = game.turns.findLastIndex((turn, turnIndex) => turnIndex < game.moves.length && turn.player === game.player);
+  const index = findUsersLastTurn();
   if (index < 0 || game.pendingMoves) return;
   Object.assign(game, { moves: game.moves.slice(0, index), turns: game.turns.slice(0, index + 1), picked: [], result: "", error: "" });
   redraw();
 }
 
-/** Return the legal moves that start with the cells selected so far. */
-const candidateMoves = () => (isUsersTurn() ? Object.entries(currentTurn().moves).filter(([, cells]) => game.picked.every((name, index) => cells[index] && cellKey(cells[index]) === name)) : []);
-
-/** Return the cells that can be selected next, each with its label. */
-function selectableCells() {
-  const labels = new Map();
-  for (const [move, cells] of currentTurn()?.grid === "text" ? [] : candidateMoves()) {
-    const next = cells[game.picked.length];
-    if (next) labels.set(cellKey(next), labels.has(cellKey(next)) ? `row ${next[0] + 1}, column ${next[1] + 1}` : move);
-  }
-  return labels;
+function playMove(move) {
+  if (usesKeyboard) focusBoard();
+  requestReply([...game.moves, move]);
 }
 
-/**
- * Return the cell under the keyboard cursor. If that cell is not selectable, return the middle selectable cell instead.
- */
+/** Return the cell under the keyboard cursor or, if that cell is not selectable, the nearest cell that continues the move. */
 function cursorCell() {
-  const names = [...selectableCells().keys()];
-  return names.includes(game.cursor) ? game.cursor : names[Math.floor(names.length / 2)];
+  const cells = selectableCells();
+  const keys = [...cells.keys()].filter((key) => !cells.get(key).startsOver);
+  if (cells.has(game.cursor)) return game.cursor;
+  return game.cursor ? findNearestCell(keys, game.cursor) : keys[Math.floor(keys.length / 2)];
 }
 
-/** Return the moves that cannot be chosen by selecting another cell. These moves are offered as buttons. */
-const buttonMoves = () => candidateMoves().filter(([, cells]) => currentTurn().grid === "text" || cells.length === game.picked.length).map(([move]) => move);
-
-const playMove = (move) => requestReply([...game.moves, move]);
-
-function selectCell(name) {
-  game.picked = [...game.picked, name];
-  const [firstMove, ...others] = candidateMoves();
-  if (!others.length && firstMove[1].length === game.picked.length) return playMove(firstMove[0]);
-  return redraw();
-}
-
-/** Move the keyboard cursor to the closest selectable cell in the next row or column in the given direction. */
-function moveCursor(dx, dy) {
-  const cells = cellCenters(currentTurn(), [...selectableCells().keys()]);
-  const [x, y] = cells.get(cursorCell()) ?? [0, 0];
-  const [next] = [...cells].map(([name, [left, top]]) => ({ name, ahead: (left - x) * dx + (top - y) * dy, aside: Math.abs((left - x) * dy) + Math.abs((top - y) * dx) }))
-    .filter(({ ahead }) => ahead > 1).sort((a, b) => a.ahead - b.ahead || a.aside - b.aside);
-  game.cursor = next?.name ?? game.cursor;
+function selectCell(key) {
+  const { startsOver } = selectableCells().get(key);
+  game.picked = !startsOver ? [...game.picked, key] : key === game.picked[0] ? [] : [key];
+  const [[move, cells], ...others] = findCandidates(currentTurn(), game.picked);
+  const isComplete = game.picked.length > 0 && !others.length && cells.length === game.picked.length;
+  game.cursor = key;
+  if (isComplete) return playMove(move);
+  // The cursor leaves a picked piece for its nearest destination.
+  const nextCells = [...selectableCells()].filter(([, cell]) => !cell.startsOver).map(([nextKey]) => nextKey);
+  game.cursor = findNearestCell(nextCells, key) ?? key;
   redraw();
+  // A promotion continues with a choice among buttons.
+  return game.picked.length > 0 && document.querySelector("#play .move-choices button")?.focus();
+}
+
+/** Return whether the board is turned around, which puts the user's pieces at the bottom. */
+function isRotated() {
+  const { board: rows, appearance } = game.turns[0];
+  const ownRows = rows.flatMap((line, row) => [...line].filter((symbol) => symbol === String(game.player)).map(() => row));
+  return appearance?.surface === "checkered" && ownRows.length > 0 && ownRows.reduce((sum, row) => sum + row) / ownRows.length < rows.length / 2 - 1;
+}
+
+function moveCursor(down, right) {
+  const sign = isRotated() ? -1 : 1;
+  if (cursorCell()) game.cursor = findNextCell([...selectableCells().keys()], cursorCell(), sign * down, sign * right);
+  focusBoard();
+}
+
+function confirmCursor() {
+  if (cursorCell()) selectCell(cursorCell());
+  else if (buttonMoves().length === 1) playMove(buttonMoves()[0]);
+}
+
+function putPieceBack() {
+  Object.assign(game, { cursor: game.picked[0] ?? game.cursor, picked: [] });
+  focusBoard();
 }
 
 const KEYS = {
-  ArrowLeft: () => moveCursor(-1, 0), ArrowRight: () => moveCursor(1, 0), ArrowUp: () => moveCursor(0, -1), ArrowDown: () => moveCursor(0, 1),
-  Enter: () => selectCell(cursorCell()), Escape: () => { game.picked = []; redraw(); }, Backspace: undo,
+  ArrowLeft: () => moveCursor(0, -1), ArrowRight: () => moveCursor(0, 1), ArrowUp: () => moveCursor(-1, 0), ArrowDown: () => moveCursor(1, 0),
+  Enter: confirmCursor, Escape: putPieceBack, Backspace: undo,
 };
 
 addEventListener("keydown", (event) => {
-  const shouldIgnore = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
-  if (shouldIgnore || !Object.hasOwn(KEYS, event.key) || !document.getElementById("play")) return;
-  if (event.key === "Enter" && (event.target.closest("a, button, input") || !cursorCell())) return;
+  if (!Object.hasOwn(KEYS, event.key) || !isKeyForBoard(event, "play") || !currentTurn()) return;
+  usesKeyboard = true;
+  if (event.key === "Enter" && event.target.closest("a, button")) return;
   event.preventDefault();
   KEYS[event.key]();
+  redraw();
 });
+addEventListener("pointerdown", () => { usesKeyboard = false; });
 
-const playerLabel = (player) => (player === game.player ? "you" : game.name || "the model");
+/** Return the game in the form of a recorded game. */
+const recordGame = () => ({
+  result: game.result,
+  positions: game.turns.map((turn, index) => {
+    const move = game.moves[index];
+    return move === undefined ? turn : { ...turn, move: turn.moves[move], text: /^\d+$/.test(move) && game.turns[0].appearance?.surface === "frame" ? "" : move };
+  }),
+});
 
 function heading() {
   if (game.error && !currentTurn()) return "The game could not be started";
   if (!currentTurn()) return "Loading the model…";
   if (game.pendingMoves) return `${game.name} is thinking…`;
   if (!game.result) return "Your move";
-  const best = Math.max(...(currentTurn().value ?? [0]));
-  const winners = (currentTurn().value ?? []).flatMap((score, index) => (score === best ? [index + 1] : []));
-  return winners.length === 1 ? (winners[0] === game.player ? "You won" : `${game.name} won`) : capitalize(game.result);
+  const winners = findWinners(recordGame());
+  return winners.length === 1 ? (winners[0] === game.player ? "You won" : `${game.name} won`) : describeOutcome(recordGame()) || capitalize(game.result);
 }
 
 /** List the config's current and former champions, strongest first. */
@@ -138,33 +165,61 @@ function opponentList(config) {
   // An inherited model, or a model that a branch rollback returned to its branch, has no name in this config.
   const ownPeriods = steps.filter((period) => period.cause !== "inherited" && !(period.cause === "branch_promotion" && period.is_rolled_back));
   const champions = [...new Map(ownPeriods.map((period) => [period.model, period])).values()].toSorted((a, b) => b.elo - a.elo).slice(0, MAX_OPPONENTS);
-  return champions.length > 1 && [h("h2", null, "Choose an opponent"),
-    h("ul", { class: "next" }, champions.map((model) => h("li", { key: model.model },
-      h("a", { href: playAddress(config, `g${model.generation}`), "aria-current": game.name === `g${model.generation}` ? "true" : null }, `g${model.generation}`),
-      h("span", { class: "dim" }, `${number(model.elo)} Elo`))))];
+  return champions.length > 1 && h("div", { key: "opponents" }, h("h2", null, "Choose an opponent"),
+    h("p", { class: "choices opponents" }, champions.map((model) =>
+      h("a", { key: model.model, class: "button", href: playAddress(config, `g${model.generation}`), "aria-current": game.name === `g${model.generation}` ? "true" : null },
+        `g${model.generation} `, h("small", null, `${number(model.elo)} Elo`)))));
 }
 
-function boardSection() {
+/** Say what the other players have just played, and what the user can do next. */
+function describeTurn(appearance) {
+  const replies = game.pendingMoves ? [] : game.turns.slice(findUsersLastTurn() + 1, -1);
+  const cursor = usesKeyboard && selectableCells().get(cursorCell());
+  return join([
+    replies.map(({ player, text, choice }) => `${nameSide(appearance, player)} played ${text || choice}`).join(", "),
+    game.result && currentTurn().text,
+    cursor && `Enter selects ${cursor.label}`,
+  ]) || `You play ${nameSide(appearance, game.player)}`;
+}
+
+function moveButton(appearance, move) {
+  const promotedPiece = appearance.pieces === "chess" && /=([KQRBN])/.exec(move)?.[1];
+  const title = promotedPiece ? [pieceIcon(appearance, game.player, promotedPiece), move] : ["pass", "swap"].includes(move) ? capitalize(move) : move;
+  return h("button", { key: move, value: move, onclick: () => playMove(move) }, title);
+}
+
+function boardSection({ positions }) {
   const turn = currentTurn();
-  const lastMove = game.moves.at(-1);
-  const previous = lastMove && { move: game.turns.at(-2).moves[lastMove] };
-  const cells = selectableCells();
-  const position = { ...turn, policy: showHints && isUsersTurn() ? turn.policy : [], move: game.picked.map((name) => name.split(" ").map(Number)) };
-  const userScores = game.turns.map(({ value }) => value?.[game.player - 1] ?? null);
-  const playerCount = turn.value?.length || 2;
-  const opponentTurns = game.turns.slice(0, -1).slice(-playerCount + 1).filter(({ player }) => player !== game.player);
-  return h("section", null,
-    h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, game.error)
-      : [pieceIcon(game.player), join(["You", opponentTurns.length > 0 && opponentTurns.map(({ player, text, choice }) => `player ${player} played ${text || choice}`).join(", "), cursorCell() && `Enter plays ${cells.get(cursorCell())}`])]),
-    board(position, previous, `The board after ${pluralize(game.moves.length, "move")}`, isUsersTurn() ? { cells, cursor: cursorCell(), choose: selectCell } : null),
-    buttonMoves().length > 0 && h("p", { class: "choices", role: "group", "aria-label": "Moves" }, buttonMoves().map((move) => h("button", { key: move, onclick: () => playMove(move) }, move))),
+  const appearance = appearanceOf(positions);
+  const pick = isUsersTurn() ? { player: game.player, cells: selectableCells(), picked: game.picked, cursor: usesKeyboard && cursorCell(), choose: selectCell } : null;
+  const pending = game.pendingMoves && { player: game.player, cells: turn.moves[game.pendingMoves.at(-1)] };
+  const label = `The board after ${pluralize(game.moves.length, "move")}`;
+  return h("section", { class: "card table", "aria-label": "Board" },
+    h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, game.error) : describeTurn(appearance)),
+    h("div", { key: "stage", class: "board-area", tabindex: 0, role: "application", "aria-label": "Select a cell with the arrow keys and press Enter" },
+      board(turn, { appearance, label, lastMove: positions.at(-2)?.move, showsPolicy: showsHints && isUsersTurn(), isRotated: isRotated(), pending, pick })),
+    h("p", { key: "choices", class: "choices move-choices", role: "group", "aria-label": "Other moves" }, buttonMoves().map((move) => moveButton(appearance, move))));
+}
+
+function sideSection(record, config) {
+  const { positions } = record;
+  const appearance = appearanceOf(positions);
+  const players = Array.from({ length: Math.max(countPlayers(positions), 2) }, (_, index) => index + 1);
+  const toggleHints = () => {
+    showsHints = !showsHints;
+    redraw();
+  };
+  return h("section", { class: "card side", "aria-label": "Players and moves" },
+    playerList(positions, positions.length - 1, players.map((player) => (player === game.player ? "you" : game.name)), findWinners(record)),
     h("p", { class: "choices" },
-      h("button", { onclick: undo, disabled: !game.moves.length || Boolean(game.pendingMoves) }, "Undo"),
-      h("button", { "aria-pressed": String(showHints), onclick: () => { showHints = !showHints; redraw(); } }, "Show hints"),
-      Array.from({ length: playerCount }, (_, index) => h("button", { key: `as ${index}`, onclick: () => startGame(game.address, index + 1) }, index ? `New game as player ${index + 1}` : "New game, you move first"))),
-    turn.value && h("ul", { class: "expected", "aria-label": game.result ? "Result" : "Expected score" }, scoreBars(turn.value, (player) => (playerCount > 2 && player !== game.player ? `player ${player}` : playerLabel(player)))),
-    userScores.filter((value) => value !== null).length > 2 && [h("h2", null, "Your expected score by move"), sparkline(userScores, "Your expected score")],
-    h("p", { class: "dim" }, "Click a highlighted cell, or select it with the arrow keys and press Enter. Press Backspace to undo a move."));
+      h("button", { name: "undo", onclick: undo, disabled: findUsersLastTurn() < 0 || Boolean(game.pendingMoves) }, "Undo"),
+      h("button", { name: "hints", "aria-pressed": String(showsHints), onclick: toggleHints }, "Show hints")),
+    moveList(positions, positions.length - 1),
+    scoreChart(positions, positions.length - 1, game.player, "Your expected score"),
+    h("div", { key: "new" }, h("h2", null, "New game"), h("p", { class: "choices" }, players.map((player) =>
+      h("button", { name: "new", value: player, onclick: () => startGame(game.address, player) }, pieceIcon(appearance, player), `As ${nameSide(appearance, player)}`)))),
+    opponentList(config),
+    h("p", { key: "keys", class: "dim keys" }, "Arrow keys select, ", h("kbd", null, "Enter"), " plays, ", h("kbd", null, "Backspace"), " undoes"));
 }
 
 export const play = {
@@ -172,18 +227,21 @@ export const play = {
   sources: () => ["champions"],
   load(name) {
     const config = name || Object.keys(store.status.totals).filter((key) => isGame(key, store.status.branches)).sort()[0];
-    if (game.address !== config && config && hasScope("submit")) startGame(config, 1);
+    if (game.address !== config && config && hasScope("submit")) startGame(config, 0);
   },
   draw(name) {
     const [config] = (name || game.address || "").split("/");
-    const opponents = config && opponentList(config);
-    const gamesLink = h("p", { class: "more" }, h("a", { href: `#games/${encodeURIComponent(config)}` }, `View games of ${config}`));
-    if (!hasScope("submit")) return [h("h1", null, "Playing requires a token with the submit scope"), h("p", null, "You can still view recorded games with your current token."), gamesLink];
+    const gamesLink = h("a", { href: gameAddress(config) }, "View recorded games");
+    if (!hasScope("submit")) return [h("h1", null, "Playing requires a token with the submit scope"), h("p", null, "You can still view recorded games with your current token."), h("p", { class: "more" }, gamesLink)];
+    if (!config) return [h("h1", null, "No model to play against"), h("p", null, "No config has been trained yet.")];
+    const record = currentTurn() && recordGame();
     return [
       h("header", { class: "view-header" }, h("h1", { "aria-live": "polite" }, heading())),
-      h("p", { class: "dim" }, join([config, game.name && `against ${game.name}`])),
-      h("div", { class: "two game" }, currentTurn() ? boardSection() : h("p", { class: game.error ? "bad" : "dim" }, game.error || "The game engine is starting on a node that accepts jobs."),
-        h("section", null, opponents, gamesLink)),
+      h("p", { class: "dim" }, join([config, game.name && `against ${game.name}`]), " · ", gamesLink),
+      record ? h("div", { key: "game", class: "game" }, boardSection(record), sideSection(record, config))
+        : h("section", { class: "card game-record" },
+          h("p", { class: game.error ? "bad" : "dim" }, game.error || "The game engine is starting on a node that accepts jobs."),
+          game.error && [h("p", null, h("button", { name: "retry", onclick: () => startGame(game.address, game.player) }, "Try again")), opponentList(config)]),
     ];
   },
 };

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from executors.engines.positions import Position
+from executors.engines.positions import MAX_POSITIONS, Position
 from executors.engines.protocol import MAX_MOVES, Move, Turn
 from ringrift_cluster.protocol.base import Cursor, View
 from statemachine.types import Short
@@ -48,6 +48,9 @@ class GamesFiles(Struct, frozen=True):
 
 class GameQuery(View, frozen=True, kw_only=True):
     number: Annotated[int, Meta(ge=1, le=10**9, description="The number of the game in the file, starting at 1.")] = 1
+    last: Annotated[
+        int, Meta(ge=0, le=MAX_POSITIONS, description="Return only this many positions from the end. 0 returns all.")
+    ] = 0
 
 
 class ShownGame(Struct, frozen=True):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import zlib
 from collections.abc import Iterator
+from contextlib import aclosing
 from heapq import merge
 from itertools import dropwhile, islice
 from urllib.parse import urlencode
@@ -19,15 +21,15 @@ from executors.engines.protocol import BadMove, EngineResponseError
 from ringrift_cluster.api.admission.players import build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
+from ringrift_cluster.api.forward import ForwardedRequest, NodeResponse, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.artifacts import validate_digest
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, GamesFilter, Played, Playing, ShownGame
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from statemachine.errors import Code
+from statemachine.errors import UNDECODABLE, Code
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer, PeerStatus
@@ -39,6 +41,8 @@ router = APIRouter(tags=["games"], route_class=ApiRoute)
 WAIT_S = 6.0
 #: Maximum number of nodes to try for one request.
 MAX_NODES_TRIED = 3
+#: A node's encoding of a game can be longer than the output of the program.
+MAX_FORWARDED_GAME_BYTES = 2 * positions.MAX_BYTES
 
 
 @router.get("/games", dependencies=[READ])
@@ -83,7 +87,7 @@ def _choose_game_artifact_kinds(state: State, key: str) -> tuple[str, ...]:
     responses=declare_error_codes("unreachable", "saturated", "busy", "not_shown"),
 )
 async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
-    """Get every position of one game in a game file.
+    """Get the positions of one game in a game file.
 
     The game is read on a node that stores the file or, if there is none, on a schedulable node. If reading takes more
     than a few seconds, the response is 503 `saturated`; retry the request to get the game.
@@ -98,7 +102,11 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
             if node == own_node_id:
                 break
             try:
-                return to_streaming_response(await forward_request(call, node, request))
+                response = await forward_request(call, node, request)
+                if not query.last:
+                    return to_streaming_response(response)
+                # The game is shortened here, because a node of release 0.4.0 refuses the parameter.
+                return _shorten_game(await _read_forwarded_game(node, response), query.last)
             except Problem as problem:
                 if problem.code != "unreachable":
                     raise
@@ -113,7 +121,31 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
         raise Problem("busy", str(error)) from None
     except GameDisplayError as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
-    return ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
+    game = ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
+    return _shorten_game(game, query.last) if query.last else game
+
+
+def _shorten_game(game: ShownGame, count: int) -> ShownGame:
+    return replace(game, positions=positions.keep_last_positions(game.positions, count))
+
+
+async def _read_forwarded_game(node: str, response: NodeResponse) -> ShownGame:
+    """Read and decode another node's response. Raises Problem."""
+    body = bytearray()
+    try:
+        async with asyncio.timeout(WAIT_S), aclosing(response.pieces) as pieces:
+            async for piece in pieces:
+                body += piece
+                if len(body) > MAX_FORWARDED_GAME_BYTES:
+                    break
+        game = msgspec.json.decode(body, type=ShownGame)
+    except (StreamInterrupted, TimeoutError, *UNDECODABLE):
+        game = None
+    finally:
+        await response.leave()
+    if game is None or not game.positions:
+        raise Problem("unreachable", f"node {node} did not send a complete game; retry shortly")
+    return game
 
 
 @router.post(

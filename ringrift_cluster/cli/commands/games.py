@@ -12,6 +12,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.engines import positions
+from executors.engines.appearance import Appearance
 from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
@@ -189,7 +190,7 @@ def _format_board_position(value: ShownGame, file: GamesFile, number: int) -> It
     if opening_moves:
         yield f"the record starts after a random opening of {format_count(opening_moves, 'move')}"
     yield ""
-    yield from positions.render_board_text(position)
+    yield from positions.render_board_text(position, value.positions[0].appearance)
     yield ""
     if number > moves:
         yield "final position; use --move N to show the position before move N"
@@ -200,7 +201,11 @@ def _format_board_position(value: ShownGame, file: GamesFile, number: int) -> It
         yield "expected: " + ", ".join(f"{score:.0%} player {n}" for n, score in enumerate(position.value, 1))
     if position.policy:
         best = sorted(position.policy, key=lambda entry: -entry[2])[:5]
-        yield "policy: " + ", ".join(f"{share:.0%} row {row + 1} column {column + 1}" for row, column, share in best)
+        appearance = value.positions[0].appearance or Appearance()
+        yield "policy: " + ", ".join(
+            f"{share:.0%} {appearance.name_cell(row, column) or f'row {row + 1} column {column + 1}'}"
+            for row, column, share in best
+        )
 
 
 def _fetch_selfplay_template(client: Client, config: str) -> Template | None:

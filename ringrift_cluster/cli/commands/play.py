@@ -74,6 +74,8 @@ class _InteractiveGame:
 
     def _handle_input(self, entry: str) -> None:
         turn = self.latest.positions[-1]
+        if entry not in turn.moves and entry.upper() in turn.moves:  # Go has capital letters.
+            entry = entry.upper()
         if entry in turn.moves:
             response = self._request_positions([*self.latest.moves, entry])
             self.history[-1] = msgspec.structs.replace(turn, move=turn.moves[entry], text=entry)
@@ -106,7 +108,7 @@ class _InteractiveGame:
             previous = self.history[-2]
             yield f"player {previous.player} played {previous.text or 'in [ ]'}"
             position = msgspec.structs.replace(position, move=previous.move[-1:])
-        yield from positions.render_board_text(position)
+        yield from positions.render_board_text(position, self.history[0].appearance)
         if position.value and position.moves:
             yield "expected score: " + ", ".join(f"player {n} {score:.0%}" for n, score in enumerate(position.value, 1))
         if position.moves:

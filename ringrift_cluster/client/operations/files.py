@@ -105,9 +105,9 @@ class FileOperations(OperationGroup):
         return self.session.get("/games", GamesFiles, GamesFilter(config=config, limit=limit, after=after, kind=kind))
 
     @operation
-    def game(self, file: str, number: int = 1) -> Flow[ShownGame]:
-        """Return the positions of one game in a games file. Games are numbered from 1."""
-        return self.session.get(build_resource_path("games", file), ShownGame, GameQuery(number=number))
+    def game(self, file: str, number: int = 1, *, last: int = 0) -> Flow[ShownGame]:
+        """Return the positions of one game in a games file, or only the `last` ones. Games are numbered from 1."""
+        return self.session.get(build_resource_path("games", file), ShownGame, GameQuery(number=number, last=last))
 
     @operation
     def play(self, config: str, moves: Sequence[str] = (), *, model: str = "champion", player: int = 1) -> Flow[Played]:

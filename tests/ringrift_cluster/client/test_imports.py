@@ -36,6 +36,7 @@ LIGHT = {
     "executors.text.numbers",
     "executors.text.plurals",
     "executors.text.units",
+    "executors.engines.appearance",
     "executors.engines.positions",
     "executors.text.decoder_errors",
     "executors.text.files",

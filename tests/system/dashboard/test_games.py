@@ -40,44 +40,45 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
         yield url
 
 
-def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> None:
+def test_a_game_opens_at_its_end_and_is_stepped_through_with_the_keyboard(page: Page, url: str) -> None:
     address = f"{url}/{FILE}"
     page.open(f"{address}/3")
-    page.wait_for_text("b2", ".turn")
+    page.wait_for("#replay")
     assert page.numbers("h1") == [1, 2], "the winner and the number of moves"
-    assert page.numbers(".turn") == [2]
-    assert "90%" in page.text(".game")
-    assert "75 %" in page.text(".expected")
+    assert page.count("#replay .board .piece") == 3
+    page.press("HOME")
+    page.click("button[name=policy]")
+    assert "90%" in page.text("#replay")
+    assert page.numbers(".game-players [data-player='2'] .expected") == [75]
     page.press("ARROW_RIGHT")
-    assert page.numbers(".steps-of-game") == [2, 2]
-    assert "K" in page.text(".game")
+    assert page.numbers(".progress") == [1, 2]
+    assert "b2" in page.text(".turn")
+    assert "b2" in page.text(".moves [aria-current]")
+    assert page.texts("#replay .on-piece") == ["K"]
     page.press("END")
-    assert page.numbers(".turn") == [1], "the winner"
-    assert page.run_script("return document.querySelectorAll('.board .mark').length") == 3
     page.press("ARROW_RIGHT")
     page.press("ARROW_LEFT")
-    assert page.numbers(".steps-of-game") == [2, 2]
+    assert page.numbers(".progress") == [1, 2]
     page.follow_link(f"{FILE}/2")
     page.wait_for_text("4", ".turn")
-    assert page.run_script(
-        "return [document.querySelectorAll('.board .cell').length, document.querySelectorAll('.move').length]"
-    ) == [7, 2]
+    page.press("HOME")
+    assert (page.count("#replay .board .piece"), page.count("#replay .marker")) == (2, 2)
     page.follow_link(f"{FILE}/1")
-    page.wait_for_text("<b>two</b> pairs", ".lines")
+    page.wait_for_text("<b>two</b> pairs", "pre.lines")
     page.open(f"{address}/4")
-    page.wait_for_text("broken-viewer", ".game .bad")
-    assert page.numbers(".game .bad") == [4]
+    page.wait_for_text("broken-viewer", "#games .bad")
+    assert page.numbers("#games .bad") == [4]
 
 
 def test_games_can_be_sorted_by_length_and_by_comeback(page: Page, url: str) -> None:
     page.open(f"{url}/{FILE}/2")
-    page.click("#order button:nth-child(2)")  # longest first
-    page.wait_for_condition(lambda: page.count("#order li") == 3, "all games to be read")
-    assert [numbers(text) for text in page.texts("#order li .dim")] == [[2], [1], [0]]
-    page.click("#order button:nth-child(3)")  # the winner's lowest expected score first
-    assert page.numbers("#order li .dim") == [25]
-    page.click("#order a")
-    page.wait_for_text("b2", ".turn")
+    page.click("#gallery button[name=longest]")
+    page.wait_for_condition(lambda: page.count("#gallery li") == 3, "all games to be read")
+    assert [numbers(text) for text in page.texts("#gallery small")] == [[3, 2], [2, 1], [1, 0]], "numbers and lengths"
+    page.click("#gallery button[name=comeback]")
+    page.wait_for_condition(lambda: page.numbers("#gallery small") == [3, 25], "the winner's lowest expected score")
+    page.click("#gallery a")
+    page.wait_for_text("b2", ".moves")
 
 
 def test_config_without_stored_games_shows_a_message(page: Page, url: str) -> None:

@@ -275,9 +275,10 @@ def test_a_branch_is_started_and_its_promotion_warns_without_evidence(page: Page
 def test_a_replay_counts_the_opening_and_marks_the_winning_line(page: Page, url: str) -> None:
     page.open(f"{url}/#games/{GAME}")
     page.wait_for("#opening")
-    assert (page.numbers("h1"), page.numbers(".steps-of-game")) == ([1, 7], [5, 7])
-    page.press("END")
-    assert (page.count(".highlight"), page.count(".coordinate")) == (3, 6)
+    assert (page.numbers("h1"), page.numbers(".progress")) == ([1, 7], [7, 7])
+    assert (page.count("#replay .highlight"), page.count("#replay .coordinates text")) == (3, 6)
+    page.press("HOME")
+    assert page.numbers(".progress") == [4, 7]
 
 
 def test_the_cost_rows_add_up_to_the_bill(page: Page, url: str) -> None:

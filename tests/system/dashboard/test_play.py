@@ -61,7 +61,7 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
 
 
 def count_pieces(page: Page) -> int:
-    return int(page.run_script("return document.querySelectorAll('.board .mark').length"))
+    return int(page.run_script("return document.querySelectorAll('.board .pieces .piece').length"))
 
 
 def wait_for_turn(page: Page, piece_count: int) -> list[float]:
@@ -83,6 +83,7 @@ def test_game_can_be_played_with_only_the_keyboard(page: Page, url: str) -> None
     page.press("BACKSPACE")
     for piece_count in (0, 2, 4):
         wait_for_turn(page, piece_count)
+        page.press("ARROW_DOWN")  # away from the user's own piece, which Enter would pick up
         page.press("ENTER")
     wait_until(lambda: count_pieces(page) == 6, "the end of the game")
     assert "g1" in page.text("h1"), "the winner"
@@ -93,17 +94,17 @@ def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, ur
     page.open(f"{url}/#games/{CONFIG}")
     page.open(f"{url}/#play/{CONFIG}/g1")
     wait_for_turn(page, 0)
-    page.click(".game .choices button:last-child")  # a new game as player 2
+    page.click("button[name=new][value='2']")
     assert wait_for_turn(page, 1)[:2] == [1, 0]
     page.click(".hit")
     assert wait_for_turn(page, 3)[:2] == [1, 2]
-    page.click(".game button[aria-pressed]")  # hints
+    page.click("button[name=hints]")
     page.wait_for_text("100%", ".game")
     # The first click picks the user's own piece, and the second its destination.
-    page.click(".hit")
-    page.click(".hit")
+    page.click(".hit[data-cell='0 1']")
+    page.click(".hit[data-cell='1 0']")
     assert wait_for_turn(page, 4)[:2] == [1, 1]
-    page.click(".game .choices button:first-child")  # undo
+    page.click("button[name=undo]")
     wait_for_turn(page, 3)
 
 

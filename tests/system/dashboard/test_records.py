@@ -78,10 +78,10 @@ def test_a_pgn_file_is_downloaded_and_shown_as_text(page: Page, url: str) -> Non
     replay(page, url, PGN)
     assert "Qh4#" in page.wait_for_text("Réti", ".lines")
     assert not page.numbers("h1"), "the number of moves is unknown"
-    assert not page.count(".steps-of-game, #order")
-    page.click(".game .choices a")
+    assert not page.count("#replay, #gallery")
+    page.click(".game-navigation a")
     assert "Qh4#" not in page.wait_for_text('"<b>"', ".lines")
-    assert page.numbers(".game .choices .dim") == [2, 2]
+    assert page.numbers(".game-navigation .dim") == [2, 2]
 
 
 def test_records_that_the_viewer_of_the_project_cannot_read_are_shown_as_text(
@@ -93,7 +93,8 @@ def test_records_that_the_viewer_of_the_project_cannot_read_are_shown_as_text(
 
     replay(page, url, JSONL)
     page.wait_for(".board")
-    assert page.numbers("h1") == [1, 7], "the winner and the number of moves"
+    assert page.numbers("h1") == [7], "the number of moves"
+    assert page.count("#replay .red .highlight") == 4
     replay(page, url, PGN)
     page.wait_for_text("Qh4#", ".lines")
     assert "JSONDecodeError" in page.text("#record-note")

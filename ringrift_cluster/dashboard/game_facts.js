@@ -1,0 +1,39 @@
+// What the positions of a game say about it: its length, its winner and the names of its moves.
+
+import { nameCell } from "./board_geometry.js";
+import { nameSide } from "./board_pieces.js";
+import { formatList, pluralize } from "./text.js";
+
+export const gameAddress = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
+export const appearanceOf = (positions) => positions[0].appearance ?? {};
+
+/** Count the moves of a game, including those of an opening that its positions omit. */
+export const countMoves = (positions) => (positions[0].ply ?? 0) + positions.length - 1;
+
+/** Return whether a game is the text of a record, such as PGN, instead of a sequence of positions. */
+export const isRecordText = ({ positions, result }) => !countMoves(positions) && positions[0].grid === "text" && !result;
+
+/** Return the players with the best result, or none if the game has no result. */
+export function findWinners({ positions, result }) {
+  const scores = (result && positions.at(-1).value) || [];
+  return scores.flatMap((score, index) => (score === Math.max(...scores) ? [index + 1] : []));
+}
+
+/** Describe the outcome, such as "Black won" or "Draw". Return "" if the game has no result. */
+export function describeOutcome(game) {
+  const sides = findWinners(game).map((player) => nameSide(appearanceOf(game.positions), player));
+  if (sides.length < 2) return sides.length ? `${sides[0]} won` : "";
+  return sides.length === game.positions.at(-1).value.length ? "Draw" : `${formatList(sides)} drew`;
+}
+
+/** Describe the outcome and the length, such as "Black won in 31 moves". */
+export function describeGame(game) {
+  const outcome = describeOutcome(game);
+  const length = pluralize(countMoves(game.positions), "move");
+  return outcome ? `${outcome} ${outcome.endsWith("won") ? "in" : "after"} ${length}` : `A game of ${length}`;
+}
+
+/** Name the move that was played from a position. A remark in parentheses after the name is left out. */
+export function nameMove(appearance, { text, move = [] }) {
+  return text?.replace(/ \(.*\)$/s, "") || move.map((cell) => nameCell(appearance, cell)).join(" to ") || "a move";
+}
