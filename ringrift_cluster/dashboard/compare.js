@@ -9,7 +9,7 @@ import { lossSection, readTrainingRun } from "./model_losses.js";
 import { breadcrumbs, modelActions, modelBadges, modelLink, modelsAddress, ratingFigure, readModelRows } from "./model_widgets.js";
 import { hasScope, readCached } from "./polling.js";
 import { testsCard } from "./test_table.js";
-import { formatDuration, formatRating, number, pluralize, shortenDigests, signed } from "./text.js";
+import { formatDuration, formatRating, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
 import { ago } from "./widgets.js";
 
 const MAX_LISTED_MODELS = 50;
@@ -33,13 +33,18 @@ function modelCard(row, param, listedRows, className) {
     h("div", { class: "actions" }, modelActions(row)));
 }
 
+function differenceFigure(a, b) {
+  const overlap = Math.abs(a.rating.elo - b.rating.elo) < margin95(a.rating.stderr + b.rating.stderr);
+  return [`${a.name} relative to ${b.name}`, `${signed(Math.round(a.rating.elo) - Math.round(b.rating.elo))} Elo`, `The intervals ${overlap ? "overlap" : "do not overlap"}.`];
+}
+
 function ratingsSection([a, b]) {
   const isComparable = a.rating && b.rating && a.rating.anchored === b.rating.anchored;
   const scale = isComparable && ratingScale([a.rating, b.rating]);
   const obstacle = a.rating && b.rating ? "Only one of the models is connected to a baseline, so the ratings are not comparable." : `${a.rating ? b.name : a.name} has not played yet.`;
   return h("section", { id: "ratings", class: "card" }, h("h2", null, "Ratings", h("small", null, "from the games against all opponents")),
     isComparable ? [
-      keyFigures([[`${a.name} relative to ${b.name}`, `${signed(a.rating.elo - b.rating.elo)} Elo`]]),
+      keyFigures([differenceFigure(a, b)]),
       h("table", { class: "match-results" },
         h("thead", null, h("tr", null, h("th", { scope: "col" }, "Model"), h("th", { scope: "col", class: "number" }, "Elo (95 % CI)"), h("th", { scope: "col", class: "bar-column" }, h("span", { class: "unseen" }, "Interval"), scaleAxis(scale)))),
         h("tbody", null, [a, b].map((row, kind) => h("tr", null, h("td", null, row.name), h("td", { class: "number" }, formatRating(row.rating)), h("td", { class: "bar-column" }, ratingBar(row.rating, scale, `c${kind}`)))))),

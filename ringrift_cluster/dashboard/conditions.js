@@ -19,6 +19,6 @@ export function conditionsSection(conditions, headingTag, className) {
     ["Referee", join([`template ${template}`, version && `version ${version.slice(0, 12)}`, commit && `commit ${formatCommit(commit)}`])],
     ["Default search settings", harness],
     ["Resources per job", join([pluralize(cpuSlots, "CPU slot"), gpus && pluralize(gpus, "GPU"), ...labels])],
-    ["Command", h("code", null, command.join(" "))],
+    ["Command", h("details", { unmanaged: true }, h("summary", null, "Show"), h("code", null, command.join(" ")))],
   ]));
 }

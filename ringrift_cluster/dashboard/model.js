@@ -40,7 +40,8 @@ async function readAncestors(parent) {
 function trainingParameters({ params, template }, parent) {
   const names = Object.keys(params).sort();
   if (!names.length) return null;
-  const parentParams = parent?.derivation?.params;
+  // The program that creates a first model has other parameters than the one that trains.
+  const parentParams = parent?.derivation?.template === template ? parent.derivation.params : null;
   const changedNames = parentParams ? names.filter((name) => params[name] !== parentParams[name] && !PER_JOB_PARAMS.includes(name)) : [];
   return [
     parentParams && (changedNames.length ? table(["Changed", "Value", "Parent's value"], changedNames.map((name) => [name, shortenDigests(params[name]), shortenDigests(parentParams[name] ?? "not set")])) : "Same as the parent model. "),

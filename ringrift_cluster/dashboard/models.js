@@ -71,13 +71,13 @@ function buildColumns(rows, selected) {
   const scale = rows.some(isOnScale) && ratingScale(rows.filter(isOnScale).map((row) => row.rating));
   const ratingCell = ({ rating }) => (rating ? [formatRating(rating), !rating.anchored && h("abbr", { title: UNANCHORED_NOTE }, "*")] : h("span", { class: "dim" }, "not rated"));
   return [
-    { title: "Model", sort: "age", cell: (row) => h("span", { class: "model-name" }, selectBox(row, selected), modelLink(row.digest, row.name)) },
+    { title: "Model", cell: (row) => h("span", { class: "model-name" }, selectBox(row, selected), modelLink(row.digest, row.name)) },
     { title: "Verdict", cell: (row) => h("span", { class: "badges" }, statusBadge(row), modelTags(row)) },
+    { title: "Parent", cell: (row) => (row.parent ? modelLink(row.parent, row.parent_name) : "–") },
     { title: "Elo (95 % CI)", sort: "elo", numeric: true, cell: ratingCell },
     scale && { title: [h("span", { class: "unseen" }, "Interval"), scaleAxis(scale)], optional: true, cell: (row) => isOnScale(row) && ratingBar(row.rating, scale, row.status) },
-    { title: "Parent", cell: (row) => (row.parent ? modelLink(row.parent, row.parent_name) : "–") },
     { title: "Gating test (won–drawn–lost)", optional: true, cell: gatingCell },
-    { title: "Created", numeric: true, optional: true, cell: (row) => ago(row.created_at_ms) },
+    { title: "Created", sort: "age", numeric: true, optional: true, cell: (row) => ago(row.created_at_ms) },
   ].filter(Boolean);
 }
 
@@ -103,7 +103,7 @@ export const models = {
     return [
       h("header", { class: "view-header" }, h("h1", null, `Models of ${config}`), configPicker(config, params)),
       page.champion && championCard(config, page.champion),
-      hasModels ? h("section", { key: "generations", id: "generations", class: "card", "aria-label": "Generations" },
+      hasModels ? h("section", { key: "list", id: "model-list", class: "card", "aria-label": "Generations" },
         filterBar(inputFilter("Generation or digest", "text", params), selectFilter("Show", "status", params, STATUS_FILTERS)),
         selectionBar(config, selectedRows),
         pagedTable("Table of models", buildColumns(page.rows, selected), page, params, { defaultSort: "age", rowKey: "digest" }),

@@ -56,11 +56,11 @@ function gamesSection(test, { outputs, next }, params) {
     h("p", { class: "pager" }, h("a", { href: withParams("#items", { test_id: test.test_id }) }, "Work items of this test"), params.after && pageLink("Newest", ""), next && pageLink("Older", next)));
 }
 
-const modelOf = (player) => /^([0-9a-f]{64})@/.exec(player)?.[1];
+const modelOf = (player) => /^([0-9a-f]{64})(?:@|$)/.exec(player)?.[1];
 const playerLink = (player, name) => (modelOf(player) ? modelLink(modelOf(player), shortenDigests(name)) : shortenDigests(name));
 
 const describeHypotheses = ({ elo0, elo1, normalized, method, exact }) =>
-  join([`H0: ${signed(elo0, 2)}, H1: ${signed(elo1, 2)} ${normalized ? "normalized Elo" : "Elo"}`.replaceAll(".00", ""), method, !exact && "normal approximation"]);
+  join([`${method} SPRT of ${elo0} against ${elo1} ${normalized ? "normalized" : "logistic"} Elo`.replace(/ -/g, " −"), !exact && "normal approximation"]);
 
 function verdictCard(test) {
   const { sprt, review } = test;

@@ -19,10 +19,14 @@ export const resultBadge = ({ result, review }) => badge(result, review?.is_stat
 /** Return the summary of a test. The recorded reason of a cancellation repeats the result. */
 export const summarize = ({ summary }) => summary.replace(/^cancelled(: |$)/, "");
 
-/** List the parameters of a test, starting with those that were given for this test only. */
-function describeParams(conditions) {
-  const { params = {}, overridden = [] } = conditions ?? {};
-  return [...new Set([...overridden, ...Object.keys(params)])].map((name) => `${name}=${params[name]}`).join(" ");
+/** Matches the usual names of the parameters that set the time control and the book. */
+const MAIN_PARAM = /^(tc|st)$|time|book|nodes|depth|simulations|visits/;
+
+/** List the parameters of a test. A long list is cut off, so those given for this test and the main ones come first. */
+function conditionsLine({ params, overridden }) {
+  const names = new Set([...overridden, ...Object.keys(params).filter((name) => MAIN_PARAM.test(name)), ...Object.keys(params)]);
+  const text = join([...names].map((name) => `${name}=${params[name]}`));
+  return h("span", { class: "dim one-line conditions", title: text }, text);
 }
 
 function eloCell(test) {
@@ -36,12 +40,12 @@ const COLUMNS = [
     h("a", { href: testAddress(test) }, h("strong", null, testTitle(test))), " ", h("span", { class: "tag" }, KIND_LABELS[test.kind]),
     h("span", { class: "dim", title: test.test_id }, test.name),
     test.description && h("span", { class: "dim one-line", title: test.description }, test.description),
-    test.conditions && h("code", { class: "dim one-line", title: describeParams(test.conditions) }, describeParams(test.conditions)),
+    test.conditions && conditionsLine(test.conditions),
   ]],
   ["Verdict", "result", (test) => [resultBadge(test), h("span", { class: "dim" }, summarize(test)), test.review.notes.map((note) => h("span", { class: "dim caution" }, note))]],
   ["Won–drawn–lost", "score", (test) => [formatScore(test), scoreBar(test)]],
   ["Elo (95 % CI)", "number", eloCell],
-  ["LLR (bounds)", "llr", (test) => (test.sprt ? [llrBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : h("span", { class: "dim" }, `fixed: ${describeLength(test)}`))],
+  ["LLR (bounds)", "llr", (test) => (test.sprt ? [llrBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : h("span", { class: "dim" }, "fixed length"))],
   ["Crashes", "number crashes", (test) => faultCounts(test.review.faults, "crashes")],
   ["Time losses", "number time-losses", (test) => faultCounts(test.review.faults, "time_losses")],
   ["Started", "number", (test) => ago(test.started_at_ms)],

@@ -12,7 +12,14 @@ from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 
-from tests.ringrift_cluster.api.conftest import newest, orders, replica, services, works_here  # noqa: F401 - fixtures
+from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
+    guarded,
+    newest,
+    orders,
+    replica,
+    services,
+    works_here,
+)
 from tests.system.dashboard.page import Page
 
 #: In order of preference. The headless shell draws no window and is twice as fast.

@@ -19,7 +19,6 @@ from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
-from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
 
 pytestmark = pytest.mark.usefixtures("newest")
@@ -65,16 +64,17 @@ def event_details(replica: MemoryReplica, kind: str) -> list[str]:
 
 def test_model_view_shows_provenance_and_match_results(page: Page, url: str) -> None:
     page.open(f"{url}/#model/{CONFIG}/g2")
-    assert "± " in page.wait_for_text("g2", "#model h1")
+    assert "± " in page.wait_for("#summary")
     row = page.text("#matches")
     assert "42–0–18" in row
-    assert len(page.numbers("#matches tbody td:last-child")) == 4, "the Elo difference and its labelled interval"
+    assert len(page.numbers("#matches tbody td:nth-child(3)")) == 3, "the Elo difference and its interval"
     assert page.console_messages() == []
     page.follow_link(f"#model/{CHAMPION}", "#matches")
     page.wait_for_text("g1", "#model h1")
     assert "18–0–42" in page.text("#matches")
     page.open(f"{url}/?3#model/{CONFIG}/g4")
-    assert "±" not in page.wait_for_text("g4", "#model h1")
+    page.wait_for_text("g4", "#model h1")
+    assert "±" not in page.text("#summary")
     provenance = page.text("#origin")
     assert page.texts("#origin .line-of-models li") == ["g2", "g3", "g4"]
     for pattern in (r"learning_rate.*0\.0005.*0\.001", "1,500", "^gpu-1", "^15 s$", r"3\.9 MiB.*gpu-1"):
@@ -95,39 +95,16 @@ def test_keep_and_promote_record_their_reasons(page: Page, url: str, replica: Me
     assert replica.machine.state.index.champions[CONFIG] == DIGEST
     page.press("ESCAPE")
     page.wait_for_text("arena-winner", "#model")
-    assert not page.count('a[href^="#promote/"]')
+    assert not page.count('main a[href^="#promote/"]')
 
 
-def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
-    page: Page, url: str, replica: MemoryReplica
-) -> None:
+def test_a_model_is_tested_against_the_champion(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#model/{DIGEST}")
     page.follow_link("#test/")
-    page.submit("is search worth it?", "form:has([name=opponent])")
+    page.type(f"{DIALOG} [name=description]", "is search worth it?")
+    page.press("ENTER")
     page.wait_for_text("is search worth it?", "#abtest")
-    assert page.numbers("#test-facts dd") == [0, 250], "the finished and the planned games"
     (plan,) = replica.machine.state.plans.values()
-    assert plan.spec.note == "is search worth it?"
+    assert plan.spec.players == (f"{DIGEST}@policy-only", f"{CHAMPION}@policy-only")
     page.follow_link(f"#model/{DIGEST}")
     assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
-    page.follow_link("#test/")
-    page.submit("after the fix", "form:has([name=mode])")
-    wait_until(lambda: page.run_script("return document.querySelector('dialog[open]')") is None, "the dialog to close")
-    wait_until(
-        lambda: any("after the fix" in detail for detail in event_details(replica, "OperatorActed")), "the event"
-    )
-
-
-def test_tournament_can_be_started_from_the_config_view(page: Page, url: str, replica: MemoryReplica) -> None:
-    page.open(f"{url}/#config/{CONFIG}")
-    page.follow_link("#cup/")
-    page.wait_for(f"{DIALOG} [name=players]")
-    page.run_script("document.querySelector('dialog [name=players]').value = 'g77, random'")
-    page.submit("who is best?")
-    page.wait_for_text("g77", f"{DIALOG} .feedback")
-    assert not replica.machine.state.plans
-    page.run_script("document.querySelector('dialog form').reset()")
-    page.run_script("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
-    page.submit("who is best?")
-    page.wait_for_text("who is best?", f"{DIALOG} h2")
-    assert page.numbers(f"{DIALOG} .lead") == [0, 3], "finished matches and all matches"

@@ -44,9 +44,12 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
 
 def test_a_test_shows_its_crashes_nodes_and_build_log_as_text(page: Page, url: str) -> None:
     page.open(f"{url}/#tests")
-    listing = page.wait_for_text("heuristic cannot play: make failed", "#ab-tests")
+    listing = page.wait_for_text("heuristic cannot play: make failed", "#test-list tbody tr")
     assert "search.c" not in listing
-    assert [page.numbers(f"#ab-tests td:nth-child({column})") for column in (6, 7)] == [[0, 2], [1, 0]]
+    assert f"{CONFIG}/patch" in listing
+    assert "bad" in page.text("#test-list .caution"), "the excluded node"
+    assert page.count("#test-list tr:first-child [data-state=abandoned]") == 1
+    assert [page.numbers(f"#test-list td.{column}") for column in ("crashes", "time-losses")] == [[0, 2], [1, 0]]
 
     page.follow_link("#abtest/patch")
     assert page.wait_for("#test-notes pre") == BUILD_LOG
