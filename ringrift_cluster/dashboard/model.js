@@ -14,7 +14,7 @@ import { lossSection, readTrainingRun } from "./model_losses.js";
 import { breadcrumbs, compareAddress, modelActions, modelBadges, modelLink, modelsAddress, ratingFigure, readModelRows } from "./model_widgets.js";
 import { readCached, store, toLocalTime } from "./polling.js";
 import { testAddress, testsCard } from "./test_table.js";
-import { capitalize, formatBytes, formatDuration, formatList, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatBytes, formatDuration, formatList, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { ago } from "./widgets.js";
 
 const MAX_ANCESTORS = 5;
@@ -101,7 +101,7 @@ function summaryCard(row) {
       parent && ["Parent", modelLink(parent, row.parent_name)],
       ["Created", ago(row.created_at_ms), formatTime(toLocalTime(row.created_at_ms))],
     ]),
-    note && h("p", { class: "more" }, capitalize(note)));
+    note && h("p", { class: "more" }, `Note: ${note}`));
 }
 
 function gamesCard(config, files) {

@@ -43,7 +43,7 @@ function championCard(config, champion) {
 }
 
 function selectionBar(config, rows) {
-  const [first, second] = rows.toSorted((a, b) => b.created_at_ms - a.created_at_ms);
+  const [first, second] = rows.toSorted((a, b) => b.created_at_ms - a.created_at_ms || b.generation - a.generation);
   const canTestBoth = second && first.stored && second.stored && hasScope("submit");
   return h("div", { key: "selection", id: "selection", class: rows.length ? "selection is-active" : "selection" },
     h("span", { role: "status" }, rows.length ? h("strong", null, second ? `${first.name} and ${second.name}` : first.name) : "Select a model for its actions, or two models to compare them."),
