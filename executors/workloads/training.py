@@ -21,6 +21,7 @@ from torch import Tensor
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
+from executors.workloads._training_log import TrainingLog, format_metrics
 from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
     EXIT_OK,
     EXIT_STOPPED,
@@ -311,6 +312,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         if state.get("purpose") == fingerprint:
             trainer.resume(state)
     job.progress(trainer.counts, trainer.metrics, force=True)
+    log = TrainingLog(trainer.step, steps)
+    if group.is_primary:
+        start = f"Resuming at step {trainer.step:,} of {steps:,}" if trainer.step else f"Training for {steps:,} steps"
+        print(f"{start} with {len(window):,} positions on {selected_device.name}.", flush=True)
     while trainer.step < steps:
         if group.should_stop(stop.requested):
             trainer.checkpoint(checkpoint_path, fingerprint)
@@ -320,6 +325,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         trainer.advance()
         if trainer.has_read_losses or device.type == "cpu":
             job.progress(trainer.counts, trainer.metrics)
+            if group.is_primary:
+                log.log_progress(trainer.step, trainer.metrics)
         if trainer.step % args.checkpoint_steps == 0:
             trainer.checkpoint(checkpoint_path, fingerprint)
     group.leave()
@@ -336,6 +343,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     if window.omission:
         metrics["omitted_positions"] = str(window.omission.training_rows)
     job.progress(trainer.counts, metrics, force=True)
+    print(f"Wrote model.pt: {format_metrics(metrics)}", flush=True)
     output = {"path": "model.pt", "kind": "model", "counts": {"steps": previous_steps + steps}}
     job.finish({"counts": trainer.counts, "metrics": metrics, "outputs": [output]})
     return EXIT_OK

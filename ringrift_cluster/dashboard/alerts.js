@@ -1,8 +1,13 @@
 // Collects the conditions that need an operator's attention, each with a title and advice.
 
 import { h, withInlineCode } from "./dom.js";
+import { parseAddress, withParams } from "./address.js";
+import { toneIcon } from "./badges.js";
 import { hasScope, store, toLocalTime } from "./polling.js";
-import { capitalize, formatList, formatTime, pluralize } from "./text.js";
+import { capitalizeMessage, formatList, formatTime, pluralize, shortenDigests } from "./text.js";
+
+// Further alerts are shown on request, so that they do not push the configs off the screen.
+const MAX_SHOWN_ALERTS = 4;
 
 /** For some kinds of alerts, the view that lists the affected objects. */
 const ALERT_VIEWS = {
@@ -11,8 +16,12 @@ const ALERT_VIEWS = {
   gpu_faults: ["#nodes", "Show the nodes"],
 };
 
-/** Capitalize a message, unless its first word looks like an identifier, such as a node name. */
-const capitalizeMessage = (text) => (/^[a-z]+ [a-z]/.test(text) ? capitalize(text) : text);
+function findAlertView(kind, config) {
+  if (!ALERT_VIEWS[kind]) return undefined;
+  const [address, title] = ALERT_VIEWS[kind];
+  const { path, params } = parseAddress(address);
+  return [withParams(path, { ...params, config }), title];
+}
 
 /**
  * Return the voters that are down. Only the leader is in contact with all voters, so other nodes use the heartbeats in
@@ -61,14 +70,27 @@ export function collectAlerts() {
   addNodeAlerts(addAlert, status);
   // A follower records no metrics history, so alerts derived from the history arrive with the voter's response.
   const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])];
-  for (const [message, { headline, kind, work }] of new Map(alarms.map((alarm) => [alarm.sentence, alarm]))) {
+  for (const [message, { headline, kind, work, config }] of new Map(alarms.map((alarm) => [alarm.sentence, alarm]))) {
     const title = headline && message.startsWith(headline) ? headline : message;
-    addAlert(capitalizeMessage(title), message.slice(title.length).replace(/^[;:,.\s]+/, ""), { view: ALERT_VIEWS[kind], work });
+    addAlert(capitalizeMessage(title), message.slice(title.length).replace(/^[;:,.\s]+/, ""), { view: findAlertView(kind, config), work });
   }
   for (const message of [status.exposure, ...status.complaints, ...Object.values(status.refused)]) addAlert(capitalizeMessage(message));
   return alerts;
 }
 
-export const alertList = (alerts) => h("ul", { class: "needs" }, alerts.map(({ title, advice, critical, view, work }) => h("li", { class: critical ? "bad" : null },
-  h("strong", null, withInlineCode(title)), advice && h("p", null, "→ ", withInlineCode(advice)), view && h("p", null, h("a", { href: view[0] }, view[1])),
-  work && hasScope("submit") && h("p", null, h("a", { class: "button", href: `#dismiss/${encodeURIComponent(work)}` }, "Dismiss …")))));
+/** Split advice before each clause that recommends a command, as the command line does. */
+const splitAdvice = (advice) => advice.split(/; (?=[^;`]*`ringrift-node )/).map(capitalizeMessage);
+
+const alertItem = ({ title, advice, critical, view, work }) => h("li", { class: critical ? "alert bad" : "alert" },
+  toneIcon(critical ? "bad" : "warning"),
+  h("div", null, h("strong", null, withInlineCode(shortenDigests(title))), advice && splitAdvice(shortenDigests(advice)).map((text) => h("p", { class: "advice" }, withInlineCode(text)))),
+  h("div", { class: "actions" }, view && h("a", { class: "button", href: view[0] }, view[1]),
+    work && hasScope("submit") && h("a", { class: "button", href: `#dismiss/${encodeURIComponent(work)}` }, "Dismiss …")));
+
+let showsAllAlerts = false;
+const toggleAllAlerts = () => { showsAllAlerts = !showsAllAlerts; dispatchEvent(new Event("draw")); };
+
+export const alertList = (alerts) => [
+  h("ul", null, (showsAllAlerts ? alerts : alerts.slice(0, MAX_SHOWN_ALERTS)).map(alertItem)),
+  alerts.length > MAX_SHOWN_ALERTS && h("button", { "aria-expanded": String(showsAllAlerts), onclick: toggleAllAlerts }, showsAllAlerts ? "Show fewer alerts" : `Show all ${alerts.length} alerts`),
+];

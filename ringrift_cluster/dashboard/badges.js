@@ -8,7 +8,7 @@ const STATES_BY_TONE = {
   active: "running claimed starting stopping active busy leader",
   waiting: "pending queued assigned waiting",
   paused: "paused draining drained",
-  warning: "blocked suspect degraded inconclusive late",
+  warning: "blocked retrying suspect degraded inconclusive late",
   bad: "failed failing dead lost unreachable rejected expired quarantined regressed",
 };
 const TONES = new Map(Object.entries(STATES_BY_TONE).flatMap(([tone, states]) => states.split(" ").map((state) => [state, tone])));

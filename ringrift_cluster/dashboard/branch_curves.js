@@ -3,12 +3,12 @@
 
 import { h } from "./dom.js";
 import { machineHoursAxis } from "./axes.js";
+import { cardWidth } from "./cards.js";
 import { chart, chartWithLegend } from "./chart.js";
 import { branchAddress, machineHoursUnit } from "./branch_groups.js";
 import { championHistory, describeRatedPeriod, isRollback } from "./champions.js";
 import { store } from "./polling.js";
 import { formatRating, margin95, pluralize } from "./text.js";
-import { chartWidth } from "./widgets.js";
 
 const HOUR_MS = 3_600_000;
 // Number of lines that the marker shapes and colors can distinguish.
@@ -20,12 +20,14 @@ const MIN_AXIS_HOURS = 0.01;
 /** Shorten a name to fit in the legend. The suffix is preserved because it distinguishes the runs of a branch. */
 const truncateName = (name) => (name.length > MAX_NAME_LENGTH ? `${name.slice(0, MAX_NAME_LENGTH - 10)}…${name.slice(-9)}` : name);
 
+const readHistory = (config) => championHistory(config, store.champions?.configs[config], store.status.clock_ms);
+
 /**
  * Build the chart line of a config's champions. It has a step at each change of champion and ends at the machine time
  * used so far.
  */
 function championLine(config, name, kind, from, until) {
-  const { steps, champion } = championHistory(config, store.champions?.configs[config], store.status.clock_ms);
+  const { steps, champion } = readHistory(config);
   // Below feature level 5, the machine time at a rollback is not recorded. The line must still end with the champion.
   const periods = steps.filter((period) => period.gpu_hours !== undefined || period === champion);
   const points = periods.map((period) => ({
@@ -53,7 +55,7 @@ function branchChart(parent, runs, options, draw) {
 
 /** Draw one chart if its lines can be distinguished, otherwise one small chart per branch. */
 export function branchCharts(branches) {
-  const width = chartWidth();
+  const width = cardWidth();
   const chartedRuns = ({ runs }) => [...runs].sort((a, b) => a.control - b.control).slice(0, MAX_LINES - 1);
   const [{ parent }] = branches;
   const runs = branches.length > 1 ? branches.flatMap((branch) => branch.runs.filter((run) => !run.control)) : chartedRuns(branches[0]);
@@ -61,8 +63,11 @@ export function branchCharts(branches) {
   if (runs.length < MAX_LINES && branches.every((branch) => branch.parent === parent)) {
     return [branchChart(parent, runs, { width, height: width < 500 ? 240 : 320 }, chartWithLegend), omittedCount > 0 && h("p", { class: "dim" }, `${pluralize(omittedCount, "more run is", "more runs are")} listed in the table below.`)];
   }
+  // The small charts are compared, so they share a scale.
+  const periods = branches.flatMap((branch) => [branch.parent, ...chartedRuns(branch).map((run) => run.branch)]).flatMap((config) => readHistory(config).steps);
+  const [low, high] = [[Math.min, -1], [Math.max, 1]].map(([extreme, sign]) => extreme(...periods.map((period) => period.elo + sign * margin95(period.stderr))));
   const columns = Math.max(Math.floor(width / 300), 1);
   return h("div", { class: "small-charts" }, branches.map((branch) => h("section", { key: `${branch.parent}.${branch.name}` },
     h("h2", null, h("a", { href: branchAddress(branch) }, branch.name), h("small", null, ` branch of ${branch.parent}`)),
-    branchChart(branch.parent, chartedRuns(branch), { width: chartWidth(columns), height: 150 }, chart))));
+    branchChart(branch.parent, chartedRuns(branch), { width: Math.floor((width + 20) / columns) - 20, height: 150, low, high }, chart))));
 }

@@ -1,4 +1,4 @@
-// Groups experiment branches under their parent game config. The cluster stores each branch as a separate config, but
+// Groups experiment branches under their parent config. The cluster stores each branch as a separate config, but
 // the dashboard does not list it as a separate game.
 
 import { h } from "./dom.js";

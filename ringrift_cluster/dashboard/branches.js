@@ -1,9 +1,10 @@
-// The Branches view: experiments that train a game with different settings, their results and their machine time.
+// The Branches view: experiments that train a config with different settings, their results and their machine time.
 //
 // The URL can select a game, or a game and one of its branches. A single branch is shown with all its runs.
 
 import { h, table, withInlineCode } from "./dom.js";
 import { withParams } from "./address.js";
+import { badge } from "./badges.js";
 import { branchCharts } from "./branch_curves.js";
 import { branchAddress, branchesAddress, machineHoursUnit } from "./branch_groups.js";
 import { hasScope, readCached } from "./polling.js";
@@ -24,7 +25,8 @@ export function describeUsage(runs) {
 }
 
 const formatSpent = ({ spent }) => spent.replace("GPU hours", machineHoursUnit());
-const formatStatuses = ({ runs }) => [...new Set(runs.map((run) => run.status))].join(", ");
+const statusBadge = (status) => (status === "taken over" ? badge("promoted") : badge(status));
+const statusBadges = ({ runs }) => [...new Set(runs.map((run) => run.status))].map((status) => [" ", statusBadge(status)]);
 
 /** Return the distinct settings in which a branch differs from its parent, as {field, value, parent}. */
 export const differences = ({ runs }) => [...new Map(runs.flatMap((run) => run.differences).map((difference) => [`${difference.field}=${difference.value}`, difference])).values()];
@@ -56,11 +58,11 @@ export function branchesHeading(branches, game) {
 function actionButtons(branch, run = null) {
   if (!hasScope("admin")) return null;
   const runs = run ? [run] : branch.runs.filter((candidate) => !candidate.control);
-  const button = (title, action) => h("a", { class: "button", href: `#branch/${action}/${[branch.parent, run ? runName(branch, run) : branch.name].map(encodeURIComponent).join("/")}` }, title);
+  const button = (title, action) => h("a", { class: action === "end" ? "button danger" : "button", href: `#branch/${action}/${[branch.parent, run ? runName(branch, run) : branch.name].map(encodeURIComponent).join("/")}` }, title);
   const isTakenOver = runs.some((candidate) => candidate.status === "taken over");
   return h("div", { class: "actions" },
     isTakenOver ? button("Roll back …", "take-back") : !run?.control && button("Promote …", "take-over"),
-    (run ? run.status === "running" : branch.running) && button("Cancel …", "end"));
+    (run ? run.status === "running" : branch.running) && button(run ? "Cancel run …" : "Cancel branch …", "end"));
 }
 
 const modelLink = (run) => (run.champion ? h("a", { href: `#model/${run.champion}` }, `g${run.generation}`) : "none yet");
@@ -79,7 +81,7 @@ function branchListItem(branch, game) {
   const { runs, name, parent } = branch;
   const experimentRuns = runs.filter((run) => !run.control);
   return h("li", { key: `${parent}.${name}`, class: "branch" },
-    h("div", null, h("a", { href: branchAddress(branch) }, h("strong", null, name)), h("p", { class: "dim" }, join([!game && `branch of ${parent}`, formatStatuses(branch), runs.length > 1 && pluralize(runs.length, "run")]))),
+    h("div", null, h("a", { href: branchAddress(branch) }, h("strong", null, name)), statusBadges(branch), h("p", { class: "dim" }, join([!game && `branch of ${parent}`, runs.length > 1 && pluralize(runs.length, "run")]))),
     h("div", null, describeUsage(runs), progressBar(runs, name), h("p", { class: "dim" }, `${pluralize(sum(runs, "games"), "game")} · `, championLinks(experimentRuns))),
     branch.population ? h("p", null, shortenDigests(formatRanges(branch.population))) : h("ul", null, differences(branch).map((difference) => h("li", null, shortenDigests(`${difference.field} ${difference.value}`), h("span", { class: "dim" }, ` (parent: ${shortenDigests(difference.parent) || "not set"})`)))),
     h("div", null, h("p", null, withInlineCode(shortenDigests(conclusion(branch)))), branch.readings.length > 0 && h("p", { class: "dim" }, withInlineCode(shortenDigests(branch.next))), actionButtons(branch)));
@@ -92,7 +94,7 @@ const formatRanges = ({ vary }) => Object.entries(vary).map(([field, range]) => 
 /** Render the rounds of population-based training (PBT), newest first, with the rankings and the replaced members. */
 function roundsSection(population) {
   const { rounds } = population;
-  return h("section", { class: "part" },
+  return h("section", { class: "card" },
     h("h2", null, rounds.length ? `${capitalize(spellNumber(rounds.length))} ${rounds.length === 1 ? "round" : "rounds"} of matches` : "The members have not played each other yet"),
     h("p", { class: "dim" }, `Population-based training (experimental) varies ${formatRanges(population)}. Elo is relative to the mean of all members, and ± is the 95 % confidence interval.`),
     rounds.length > 0 && table(["After", "Members, strongest first", "Outcome"], [...rounds].reverse().filter((round, index, all) => round.members.length || !index || all[index - 1].members.length).map((round) => [
@@ -110,12 +112,12 @@ function branchDetails(branch) {
   return [
     first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${formatSpent(first)} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
     others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${formatSpent(comparison)} each: ${comparison.sentence}`))),
-    !population && changedSettings.length > 0 && h("section", { class: "part differs" }, h("h2", null, "Changed settings"),
+    !population && changedSettings.length > 0 && h("section", { class: "card differs" }, h("h2", null, "Changed settings"),
       table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
     population && roundsSection(population),
-    h("section", { class: "part runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
+    h("section", { class: "card runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
       table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], runs.map((run) => [
-        [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), run.status, shortenDigests(run.reason)]))],
+        [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), " ", statusBadge(run.status), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), shortenDigests(run.reason)]))],
         [describeUsage([run]), progressBar([run], run.branch)],
         h("a", { href: `#games/${encodeURIComponent(run.branch)}` }, number(run.games)), modelLink(run), ...(hasRunActions ? [actionButtons(branch, run)] : []),
       ]))),
@@ -140,11 +142,11 @@ export const branches = {
         h("div", { class: "actions" }, branches.length === 1 && actionButtons(firstBranch),
           branches.length > 0 && h("a", { class: "button", href: withParams("#curves", { configs: [firstBranch.parent, ...branches.flatMap(({ runs }) => runs.map((run) => run.branch))].join(",") }) }, "Training curves"),
           hasScope("admin") && h("a", { class: "button", href: game ? `#start-branch/${encodeURIComponent(game)}` : "#start-branch" }, "Start a branch …"))),
-      branches.length === 1 ? h("p", { class: "dim" }, h("a", { href: branchAddress(firstBranch) }, firstBranch.name), " is a branch of ", h("a", { href: `#config/${encodeURIComponent(firstBranch.parent)}` }, firstBranch.parent), `: ${formatStatuses(firstBranch)}, ${describeUsage(firstBranch.runs)}`)
+      branches.length === 1 ? h("p", { class: "dim" }, h("a", { href: branchAddress(firstBranch) }, firstBranch.name), " is a branch of ", h("a", { href: `#config/${encodeURIComponent(firstBranch.parent)}` }, firstBranch.parent), ` · ${describeUsage(firstBranch.runs)} `, statusBadges(firstBranch))
         : branches.length > 0 && h("p", { class: "dim" }, "Branches of ", games.length > MAX_LINKS ? formatList(games) : games.map((parent, index) => [index > 0 && ", ", h("a", { href: game ? `#config/${encodeURIComponent(parent)}` : branchesAddress(parent) }, parent)]), ", compared at equal machine time. Ranges are 95 % confidence intervals."),
-      !branches.length && h("p", { class: "dim" }, "An experiment branch trains a game with different settings in parallel, starting from the same champion. To start a branch, run ", h("code", null, `ringrift-node branch start ${game || "CONFIG"} NAME FIELD=VALUE`)),
-      branches.length > 0 && branchCharts(branches),
-      branches.length === 1 ? branchDetails(firstBranch) : h("ul", { class: "branch-rows" }, branches.map((branch) => branchListItem(branch, game))),
+      !branches.length && h("p", { class: "dim" }, "An experiment branch trains a config with different settings in parallel, starting from the same champion. To start a branch, run ", h("code", null, `ringrift-node branch start ${game || "CONFIG"} NAME FIELD=VALUE`)),
+      branches.length > 0 && h("section", { class: "card" }, branchCharts(branches)),
+      branches.length === 1 ? branchDetails(firstBranch) : branches.length > 0 && h("ul", { class: "card branch-rows" }, branches.map((branch) => branchListItem(branch, game))),
       next && h("p", { class: "dim" }, `Showing the latest ${number(branches.length)} branches.`),
     ];
   },

@@ -1,4 +1,4 @@
-// Summarizes each game config's periods as champion, and the Elo gained in the last 24 hours.
+// Summarizes each config's periods as champion, and the Elo gained in the last 24 hours.
 
 import { capitalize, formatDuration, formatRating, join, spellNumber } from "./text.js";
 
@@ -36,8 +36,6 @@ export function championHistory(name, { periods = [], day_change: change } = {},
     sinceMs: change?.since_ms ?? nowMs,
   };
 }
-
-export const championHistories = (configs, nowMs) => Object.entries(configs).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true })).map(([name, champions]) => championHistory(name, champions, nowMs));
 
 /**
  * Describe the period that the gain covers: "since yesterday", or a shorter period if all champions are more recent.

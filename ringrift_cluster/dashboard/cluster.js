@@ -3,6 +3,7 @@
 import { h, table, withInlineCode } from "./dom.js";
 import { post } from "./api.js";
 import { withParams } from "./address.js";
+import { badge } from "./badges.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatList, formatTime, join, number, pluralize } from "./text.js";
 import { definitionList, link, scrollable } from "./widgets.js";
@@ -17,12 +18,13 @@ function votersTable({ voters, leader_id: leader }) {
   const canTransfer = hasScope("admin") && Boolean(leader) && voters.length > 1;
   const transferLink = (voter) => voter.healthy && voter.node_id !== leader && h("a", { class: "button", href: `#transfer/${encodeURIComponent(voter.node_id)}` }, "Make leader …");
   return scrollable("Voters", table(["Voter", "Role", "Health", "Term", "Stored index", "Applied index", "Lag", "Release", ...(canTransfer ? ["Action"] : [])], voters.map((voter) => [
-    link("node", voter.node_id), voter.role || "unknown", voter.healthy ? "healthy" : h("span", { class: "bad" }, voter.problem),
+    link("node", voter.node_id), voter.role === "leader" ? badge("leader") : voter.role || "unknown",
+    voter.healthy ? badge("healthy") : [badge("unhealthy", "unhealthy", "bad"), h("span", { class: "dim" }, voter.problem)],
     number(voter.term), number(voter.match), number(voter.applied), number(voter.lag), voter.release, ...(canTransfer ? [transferLink(voter)] : []),
   ]), [3, 4, 5, 6]));
 }
 
-const leaderChanges = ({ leader_changes: changes, events_since_ms: sinceMs }) => h("section", { id: "leader-changes" },
+const leaderChanges = ({ leader_changes: changes, events_since_ms: sinceMs }) => h("section", { id: "leader-changes", class: "card" },
   h("h2", null, "Leader changes", h("small", null, `in the events retained since ${formatTime(toLocalTime(sinceMs))}`)),
   changes.length
     ? table(["Elected", "Leader", "Term"], changes.map((change) => [formatTime(toLocalTime(change.at_ms)), link("node", change.leader_id), number(change.term)]), [2])
@@ -34,7 +36,7 @@ function describeFeatureLevel({ level, supported, not_ready: outdated }) {
   return withInlineCode(`${level} of ${supported}; ${nextStep}`);
 }
 
-const releases = (quorum, featureLevel) => h("section", { id: "releases" },
+const releases = (quorum, featureLevel) => h("section", { id: "releases", class: "card" },
   h("h2", null, "Releases"),
   definitionList([
     ["Feature level", describeFeatureLevel(featureLevel)],
@@ -60,10 +62,10 @@ export const cluster = {
         `${pluralize(healthyCount, "healthy voter")}, ${number(quorum.majority)} needed`, quorum.leader_id ? `leader ${quorum.leader_id}` : "no leader",
         `term ${number(quorum.term)}`, `commit index ${number(quorum.commit)}`,
       ])),
-      h("section", { id: "voters", class: "part" }, h("h2", null, "Voters"), votersTable(quorum),
+      h("section", { id: "voters", class: "card" }, h("h2", null, "Voters"), votersTable(quorum),
         h("p", { class: "more" }, "The stored index is the last Raft log entry that the leader knows to be on the voter's disk. Lag is the number of committed entries that the voter has not applied.",
           role === "follower" && ` This dashboard is served by ${localNode}, a non-voting node at applied index ${number(applied)}.`)),
-      h("div", { class: "two part" }, leaderChanges(quorum), releases(quorum, featureLevel)),
+      h("div", { class: "two" }, leaderChanges(quorum), releases(quorum, featureLevel)),
     ];
   },
 };

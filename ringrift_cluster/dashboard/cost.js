@@ -1,4 +1,4 @@
-// Formats money, and renders the cost panel of the Strength view.
+// Formats money, and renders the cost panel of the home page.
 
 import { h, table, withInlineCode } from "./dom.js";
 import { branchesAddress, groupByGame } from "./branch_groups.js";

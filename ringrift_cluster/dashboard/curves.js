@@ -4,8 +4,9 @@
 import { h } from "./dom.js";
 import { setParams, withParams } from "./address.js";
 import { isGame, parentGame } from "./branch_groups.js";
-import { STEP_AXIS, chart, legendList } from "./chart.js";
-import { accumulateSteps, curvePoints, hasCurves, readRuns, smooth } from "./losses.js";
+import { cardWidth } from "./cards.js";
+import { STEP_AXIS, chart, legendList, legendMarker } from "./chart.js";
+import { accumulateSteps, curvePoints, hasCurves, isBaselineMetric, pairMetrics, readRuns, smooth } from "./losses.js";
 import { store } from "./polling.js";
 import { join, pluralize } from "./text.js";
 import { chartWidth, configNames, filterBar, inputFilter, selectFilter } from "./widgets.js";
@@ -56,22 +57,45 @@ function toChartLine({ segments, ...line }, weight) {
   return { ...line, points, raw: weight > 0 && segments.flat(), until: points.at(-1)?.x };
 }
 
-/** Draw one chart for each metric, and a legend that they share. `linesOf` returns the lines of a metric. */
-function metricCharts(metrics, linesOf, { from = 0, to, log, height, minWidth }) {
-  const columns = Math.max(Math.min(Math.floor(chartWidth() / minWidth), metrics.length), 1);
-  const legendLines = linesOf(metrics[0]);
+/** Give a line the look of a validation loss. A run often has a single validation value, which needs a marker. */
+export const asValidationLine = (line) => ({
+  ...line, name: join([line.name, "validation"]), dashed: true, points: line.points.map((point) => ({ ...point, hollow: true })),
+});
+
+export const validationLegend = () => h("ul", { class: "key-list dim" }, h("li", null, legendMarker(5), "training"), h("li", null, legendMarker(5, true), "validation"));
+
+/** Draw the charts that `pairMetrics` returns, and a legend that they share. `linesOf` returns the lines of a metric. */
+function metricCharts(pairs, linesOf, { from = 0, to, log, height, minWidth }) {
+  const columns = Math.max(Math.min(Math.floor(chartWidth() / minWidth), pairs.length), 1);
+  const legendLines = linesOf(pairs[0].training).filter((line) => line.name);
   return [
-    h("div", { class: `curve-charts columns-${columns}` }, metrics.map((metric) => {
-      const lines = linesOf(metric);
+    h("div", { class: `curve-charts columns-${columns}` }, pairs.map(({ title, training, validation }) => {
+      const trainingLines = linesOf(training);
+      const validationLines = validation ? linesOf(validation).map(asValidationLine) : [];
+      const lines = [...trainingLines, ...validationLines];
       const lastStep = lines.reduce((last, line) => Math.max(last, line.until ?? 0), from + 1);
-      const lastValue = lines[0].points.at(-1)?.y;
-      return h("section", { key: metric },
-        h("h3", null, metricTitle(metric), lastValue !== undefined && ` ${format(lastValue)}`, lines.length > 1 && lastValue !== undefined && h("small", null, ` ${lines[0].name}`)),
-        chart(lines.toReversed(), { label: `${metricTitle(metric)} by step`, from, to: to > from ? to : lastStep, log, width: chartWidth(columns), height, format, xAxis: STEP_AXIS, empty: "No values in this range" }));
+      const [lastValue, lastValidationValue] = [trainingLines, validationLines].map(([line]) => line?.points.at(-1)?.y);
+      return h("section", { key: training, class: "card", "data-metric": title },
+        h("h3", null, metricTitle(title), lastValue !== undefined && [` ${format(lastValue)} `,
+          h("small", null, join([lastValidationValue !== undefined && `validation ${format(lastValidationValue)}`, trainingLines.length > 1 && trainingLines[0].name]))]),
+        chart(lines.toReversed(), { label: `${metricTitle(title)} by step`, from, to: to > from ? to : lastStep, log, width: cardWidth(columns), height, format, formatTick: null, xAxis: STEP_AXIS, empty: "No values in this range" }));
     })),
-    legendList(legendLines.slice(0, MAX_LEGEND_ENTRIES)),
+    h("div", { class: "legends" }, legendList(legendLines.slice(0, MAX_LEGEND_ENTRIES)), pairs.some((pair) => pair.validation) && validationLegend()),
     legendLines.length > MAX_LEGEND_ENTRIES && h("p", { class: "dim" }, `${pluralize(legendLines.length - MAX_LEGEND_ENTRIES, "earlier run repeats", "earlier runs repeat")} these line styles.`),
   ];
+}
+
+/** Return the charts for a run's losses, without those that have too few values to form a curve. */
+function pairCurvesOfRun({ losses }) {
+  const maxPointCount = Math.max(...Object.values(losses).map(({ steps }) => steps.length));
+  return pairMetrics(Object.keys(losses).filter((name) => !isBaselineMetric(name)).sort()).filter(({ training }) => maxPointCount < 3 || losses[training].steps.length > 2);
+}
+
+/** Render the curves of one job, from a response of `GET /jobs/{job}/losses`. */
+export function jobCurves(response) {
+  const pairs = pairCurvesOfRun(response);
+  return pairs.length > 0 && h("section", { key: "losses", id: "losses" }, h("h2", null, "Losses"),
+    metricCharts(pairs, (metric) => [toChartLine({ name: "", kind: 0, segments: [curvePoints(response.losses[metric])] }, 0)], { height: 190, minWidth: 290 }));
 }
 
 /** Say how many runs are still loading or unavailable. */
@@ -85,13 +109,19 @@ export function lossCurves(history) {
   const runs = history.runs.filter(hasCurves);
   if (!runs.length) return null;
   const { response: latest, isRunning } = runs.at(-1);
-  const maxPointCount = Math.max(...Object.values(latest.losses).map(({ steps }) => steps.length));
-  // Skip losses with too few values to form a curve, such as a loss that is only reported at the end.
-  const metrics = metricNames(runs.slice(-1)).filter((name) => maxPointCount < 3 || latest.losses[name].steps.length > 2);
+  const pairs = pairCurvesOfRun(latest);
+  if (!pairs.length) return null;
   const compareAddress = withParams("#curves", { configs: [...new Set([history.config, ...withBranches(parentGame(history.config, store.status.branches))])].join(",") });
-  return h("section", { key: "losses", id: "losses", class: "part" },
-    h("h2", null, `Training losses of ${latest.run}${isRunning ? " (running)" : ""}`, h("small", null, h("a", { href: compareAddress }, "Compare runs and branches"))),
-    metricCharts(metrics, (metric) => linesByRun([history], metric, 0), { height: 190, minWidth: 290 }));
+  return h("section", { key: "losses", id: "losses" },
+    h("h2", null, `Losses of ${latest.run}${isRunning ? " (running)" : ""}`, h("small", null, h("a", { href: compareAddress }, "Compare runs and branches"))),
+    metricCharts(pairs, (metric) => linesByRun([history], metric, 0), { height: 190, minWidth: 290 }));
+}
+
+/** Return the chart of the selected metric. Without a selection, return all charts except those of baselines. */
+function selectPairs(pairs, metric) {
+  if (metric) return [pairs.find((pair) => pair.training === metric) ?? { title: metric, training: metric }];
+  const learned = pairs.filter((pair) => !isBaselineMetric(pair.training));
+  return learned.length ? learned : pairs;
 }
 
 function configPicker(configs) {
@@ -109,25 +139,25 @@ export const curves = {
   load: (_, params) => readRuns(selectedConfigs(params), Math.min(Math.max(Math.floor(Number(params.runs)) || Number(RUN_LIMITS[0]), 1), 100)),
   draw(_, histories, params) {
     const runs = histories.flatMap((history) => history.runs);
-    const allMetrics = metricNames(runs.filter(hasCurves));
-    const metrics = params.metric ? [params.metric] : allMetrics;
+    const allPairs = pairMetrics(metricNames(runs.filter(hasCurves)));
+    const pairs = selectPairs(allPairs, params.metric);
     const weight = Math.min(Math.max(Number(params.smoothing) || 0, 0), 0.999);
     const isCumulative = params.x !== "step";
     const missingRuns = describeMissingRuns(runs);
     return [
       h("header", { class: "view-header" }, h("h1", null, "Training curves"), configPicker(selectedConfigs(params))),
       filterBar(
-        selectFilter("Metric", "metric", params, [["", "all"], ...allMetrics.map((name) => [name, metricTitle(name)])]),
+        selectFilter("Metric", "metric", params, [["", "all"], ...allPairs.map(({ title, training }) => [training, metricTitle(title)])]),
         selectFilter("Horizontal axis", "x", params, [["", "cumulative steps"], ["step", "steps of each run"]]),
         selectFilter("Latest runs", "runs", { runs: RUN_LIMITS[0], ...params }, RUN_LIMITS.toSorted((a, b) => a - b)),
         selectFilter("Smoothing", "smoothing", params, SMOOTHING_WEIGHTS),
         selectFilter("Scale", "scale", params, [["", "linear"], ["log", "logarithmic"]]),
         ["from", "to"].map((name) => inputFilter(name === "from" ? "From step" : "To step", name, params, { type: "number", min: 0, maxlength: null }))),
       h("p", { class: "dim", role: "status" }, join([missingRuns, isCumulative && histories.some((history) => history.hasEarlierRuns) && "Steps are counted from the first run that is shown.", params.scale === "log" && "Values that are not positive are omitted."])),
-      allMetrics.length > 0
+      allPairs.length > 0
         ? h("section", null, h("h2", null, isCumulative ? "One line per config" : "One line per run"),
-          metricCharts(metrics, (metric) => (isCumulative ? linesByConfig : linesByRun)(histories, metric, weight),
-            { from: Number(params.from) || 0, to: Number(params.to), log: params.scale === "log", height: metrics.length > 1 ? 260 : 420, minWidth: 480 }))
+          metricCharts(pairs, (metric) => (isCumulative ? linesByConfig : linesByRun)(histories, metric, weight),
+            { from: Number(params.from) || 0, to: Number(params.to), log: params.scale === "log", height: pairs.length > 1 ? 260 : 420, minWidth: 480 }))
         : !missingRuns && h("p", { class: "empty" }, "No training job of these configs has reported a loss yet."),
     ];
   },

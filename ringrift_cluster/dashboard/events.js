@@ -1,8 +1,10 @@
 // The panel that lists recent events, newest first.
 
 import { h } from "./dom.js";
+import { toneIcon } from "./badges.js";
+import { jobLink, workLink } from "./job_names.js";
 import { store } from "./polling.js";
-import { camelCaseToWords, formatDuration, join, shortenDigests } from "./text.js";
+import { camelCaseToWords, capitalize, formatDuration, join, shortenDigests } from "./text.js";
 
 // Maps the prefix of an event type to the view or dialog that shows the event's subject.
 const SUBJECT_VIEWS = [[/^(Peer|Gpu)/, "node"], [/^Work/, "work"], [/^(Job|Checkpoint)/, "job"], [/^(Model|Promotion|Candidate)/, "model"]];
@@ -12,6 +14,7 @@ const SUCCESS_EVENTS = /Promoted|Elected/;
 /** Return a link to the subject of an event, or the subject's name if it has no view or dialog. */
 function subject({ kind, key }) {
   const viewName = SUBJECT_VIEWS.find(([pattern]) => pattern.test(kind))?.[1];
+  if (viewName === "job" || viewName === "work") return (viewName === "job" ? jobLink : workLink)(key, { withConfig: true });
   const isLinkable = viewName === "model" ? /^[0-9a-f]{64}$/.test(key) : viewName;
   return isLinkable ? h("a", { href: `#${viewName}/${encodeURIComponent(key)}` }, shortenDigests(key)) : shortenDigests(key);
 }
@@ -26,10 +29,10 @@ export function eventsPanel() {
     h("h2", { id: "events-title" }, "Events", h("button", { class: "quiet", "aria-pressed": String(includeRoutine), onclick: () => { includeRoutine = !includeRoutine; dispatchEvent(new Event("draw")); } }, "Show all events")),
     events.length === 0 && h("p", { class: "empty" }, "No notable recent events."),
     h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, events.map((event) =>
-      h("li", { key: `e${event.seq}` },
-        h("time", null, formatDuration(status.clock_ms - event.at_ms)),
-        h("span", { class: FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : null }, camelCaseToWords(event.kind)), " ",
-        subject(event), " ",
-        h("span", { class: "dim" }, join(Object.entries(event.detail).filter(([, value]) => value).map(([name, value]) => `${name} ${shortenDigests(value)}`)))))),
+      h("li", { key: `e${event.seq}`, "data-kind": event.kind },
+        toneIcon(FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : "neutral"),
+        h("span", null, capitalize(camelCaseToWords(event.kind).replace("gauntlet", "test").replace("peer", "node")), " ", subject(event)),
+        h("time", null, `${formatDuration(status.clock_ms - event.at_ms)} ago`),
+        h("span", { class: "dim" }, join(Object.entries(event.detail).filter(([, value]) => value).map(([name, value]) => `${name.replaceAll("_", " ")} ${shortenDigests(value.split("\n")[0])}`)))))),
   ];
 }

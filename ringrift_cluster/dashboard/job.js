@@ -3,24 +3,35 @@
 import { h, table } from "./dom.js";
 import { recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
+import { card } from "./cards.js";
+import { jobCurves } from "./curves.js";
 import { artifactButton } from "./download.js";
 import { logSection, refreshLogs } from "./job_logs.js";
+import { describeJob, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
+import { hasCurves, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
-import { definitionList, link } from "./widgets.js";
+import { definitionList, link, valueList } from "./widgets.js";
 
 const MAX_FILES = 20;
 const LIVE_POLL_INTERVAL_MS = 2_000;
 
 const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
 const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms) : "");
-const formatPairs = (values) => Object.entries(values).map(([name, value]) => `${name}=${shortenDigests(value)}`).join(", ");
 
-const details = (job, item) => h("div", { class: "two" },
-  definitionList([
-    ["Work item", link("work", job.work)],
-    ["Type", join([job.work_type, job.config])],
+/** Render a job's metrics. A validation value is shown beside its training value. */
+function metricsTable(metrics) {
+  const pairs = pairMetrics(Object.keys(metrics).sort());
+  const hasValidation = pairs.some((pair) => pair.validation);
+  return table(hasValidation ? ["Metric", "Value", "Validation"] : ["Metric", "Value"], pairs.map(({ title, training, validation }) =>
+    [title.replaceAll("_", " "), shortenDigests(metrics[training]), ...(hasValidation ? [validation ? metrics[validation] : ""] : [])]), [1, 2]);
+}
+
+const details = (job, item) => h("div", { key: "details", class: "two" },
+  card("execution", h("h2", null, "Execution"), definitionList([
+    ["Work item", workLink(job.work)],
+    ["Type", [job.work_type, job.config && [" · ", store.status.totals[job.config] ? link("config", job.config) : job.config]]],
     ["Node", [link("node", job.peer), job.gpus.length > 0 && `, ${pluralize(job.gpus.length, "GPU")}`]],
     ["Assigned", formatTime(toLocalTime(job.granted_at_ms))],
     ["Placement", shortenDigests(job.placed)],
@@ -29,16 +40,15 @@ const details = (job, item) => h("div", { class: "two" },
     ["Restarts", job.restarts && `${number(job.restarts.count)}; last error: ${job.restarts.error}`],
     ["Checkpoint", job.resumed?.reason],
     ["Reason", job.reason],
-  ]),
-  definitionList([
+  ])),
+  card("program", h("h2", null, "Program"), definitionList([
     ["Progress", jobProgress(job) ?? formatCounts(job.counts)],
-    ["Metrics", formatPairs(job.metrics)],
     ["Template", item?.spec.template],
-    ["Parameters", item && formatPairs(item.spec.params)],
+    ["Parameters", item && valueList(item.spec.params)],
     ["Code version", job.version && shortenDigests(job.version)],
-  ]));
+  ]), Object.keys(job.metrics).length > 0 && h("div", { id: "metrics" }, metricsTable(job.metrics))));
 
-const jobName = (name, isCurrent) => (isCurrent ? h("strong", null, shortenDigests(name)) : link("job", name));
+const jobName = (name, isCurrent) => (isCurrent ? h("strong", { title: name }, describeJob(name).name) : jobLink(name));
 
 /** Render the members of a job's gang. The API lists their details only for the work item's latest gang. */
 function gangSection(job, latestMembers) {
@@ -47,13 +57,13 @@ function gangSection(job, latestMembers) {
     const member = [job, ...latestMembers].find((candidate) => candidate.job === name);
     return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member.actual)];
   });
-  return h("section", { key: "gang", id: "gang", class: "part" },
+  return h("section", { key: "gang", id: "gang", class: "card" },
     h("h2", null, `Gang of ${pluralize(rows.length, "node")}`, h("small", null, "each rank has its own logs, and rank 0 reports the outputs")),
     table(["Rank", "Job", "Node", "Status"], rows));
 }
 
 function attemptsSection(job, attempts, item) {
-  return h("section", { id: "attempts", class: "part" },
+  return h("section", { id: "attempts", class: "card" },
     h("h2", null, "Attempts", item && item.grants > attempts.length && h("small", null, `the last ${number(attempts.length)} of ${number(item.grants)}`)),
     table(["Job", "Node", "Status", "Duration"], attempts.map((attempt) => [
       [jobName(attempt.job, attempt.job === job.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
@@ -66,7 +76,7 @@ function filesSection(id, title, files, emptyText) {
   const fileTable = (rows) => table(["File", "Download"], rows.map(({ name, digest, note }) => [
     [shortenDigests(name), h("span", { class: "dim" }, join([digest.slice(0, 12), note]))], artifactButton(digest, name.split("/").at(-1), "Download"),
   ]), [1]);
-  return h("section", { id }, h("h2", null, title),
+  return card(id, h("h2", null, title),
     files.length ? fileTable(files.slice(0, MAX_FILES)) : h("p", { class: "empty" }, emptyText),
     files.length > MAX_FILES && h("details", { unmanaged: true }, h("summary", null, pluralize(files.length - MAX_FILES, "more file")), fileTable(files.slice(MAX_FILES))));
 }
@@ -82,23 +92,26 @@ export const job = {
     // The job itself is more recent than its copy in the cached list, and may be too old to be listed. A gang is one
     // attempt, which its rank 0 represents.
     const attempts = [...(record.gang?.rank ? [] : [record]), ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
-    return { job: record, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
+    const run = record.work_type === "training" && !record.gang?.rank && readCurvesOfJob(name, isActive(record));
+    return { run, job: record, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
   },
-  draw(name, { job: record, item, attempts, members, names }, params) {
+  draw(name, { run, job: record, item, attempts, members, names }, params) {
     const inputs = [
       ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
       ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
     ];
     const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
     return [
-      h("header", { class: "view-header" }, h("h1", null, `${shortenDigests(name)}: `, jobStatus(record.actual)),
-        isActive(record) && hasScope("submit") && h("a", { class: "button", href: `#stop/${encodeURIComponent(name)}` }, "Stop …")),
-      record.error && h("p", { class: "bad error", tabindex: 0 }, join([record.error_class, record.error])),
+      h("header", { class: "view-header" },
+        h("div", null, h("h1", null, fullName(describeJob(name)), " ", jobStatus(record.actual)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
+        isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
+      record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
       details(record, item),
+      run && hasCurves(run) && jobCurves(run.response),
       record.gang && gangSection(record, members),
       logSection(name, params),
       attemptsSection(record, attempts, item),
-      h("div", { class: "two part" },
+      h("div", { class: "two" },
         filesSection("inputs", "Inputs", inputs, "The job has no input files."),
         filesSection("outputs", "Outputs", outputs, isActive(record) ? "The job has not reported any output files yet." : "The job reported no output files.")),
     ];

@@ -62,7 +62,7 @@ function streamPanel(job, stream, params) {
       : !error && h("p", { class: "empty" }, text === undefined ? "Loading…" : emptyText));
 }
 
-export const logSection = (job, params) => h("section", { key: "logs", id: "logs", class: "part" },
+export const logSection = (job, params) => h("section", { key: "logs", id: "logs", class: "card" },
   h("h2", null, "Logs"),
   filterBar(
     inputFilter("Search the whole log", "search", params),

@@ -63,6 +63,36 @@ export async function readRuns(configs, limit) {
   return histories;
 }
 
+/** Return the run of one job. Its `response` is fetched in the background, as for `readRuns`. */
+export function readCurvesOfJob(name, isRunning) {
+  const run = runsByJob.get(name) ?? { job: { job: name }, nextMs: 0 };
+  runsByJob.set(name, Object.assign(run, { isRunning }));
+  queuedRuns = run.nextMs <= Date.now() ? [run] : [];
+  if (queuedRuns.length && requestCount < MAX_CONCURRENT_REQUESTS) fetchQueuedRuns();
+  return run;
+}
+
+const VALIDATION_MARK = /^(?:validation|valid|val|eval|test)[_/.-]|[_/.-](?:validation|valid|val|eval|test)$/i;
+const TRAINING_MARK = /^(?:training|train)[_/.-]|[_/.-](?:training|train)$/i;
+
+/**
+ * Group the names of metrics into charts of the form {title, training, validation}, so that "val_loss" is drawn with
+ * "loss" or "train_loss". A metric without a counterpart has a chart of its own, in which it is `training`.
+ */
+export function pairMetrics(names) {
+  const charts = names.filter((name) => !VALIDATION_MARK.test(name)).map((name) => ({ title: name, training: name }));
+  for (const name of names.filter((candidate) => VALIDATION_MARK.test(candidate))) {
+    const title = name.replace(VALIDATION_MARK, "");
+    const counterpart = charts.find((chart) => !chart.validation && chart.training.replace(TRAINING_MARK, "") === title);
+    if (counterpart) Object.assign(counterpart, { title, validation: name });
+    else charts.push({ title: name, training: name });
+  }
+  return charts;
+}
+
+/** Return whether a metric is the loss of a constant prediction, which the built-in trainer reports for comparison. */
+export const isBaselineMetric = (name) => name.startsWith("constant_");
+
 export const hasCurves = (run) => Object.keys(run.response?.losses ?? {}).length > 0;
 
 /** Return a curve's points. There is a gap at a missing value, and between runs unless each has a single value. */

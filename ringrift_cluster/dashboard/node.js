@@ -2,15 +2,18 @@
 
 import { h, svg, table, withInlineCode } from "./dom.js";
 import { timeTicks } from "./axes.js";
+import { badge } from "./badges.js";
+import { card, cardWidth } from "./cards.js";
 import { sparkline } from "./chart.js";
 import { read, recordPath } from "./api.js";
 import { withPeerDefaults } from "./api_defaults.js";
 import { withParams } from "./address.js";
 import { describeCostPeriod, formatCost, hasPrice, priceCommand } from "./cost.js";
-import { capacityUnit, formatHourlyPrice } from "./nodes.js";
+import { jobLink } from "./job_names.js";
+import { capacityUnit, formatHourlyPrice, nodeBadge } from "./nodes.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
-import { formatBytes, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
-import { chartWidth } from "./widgets.js";
+import { capitalizeMessage, formatBytes, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { scrollable } from "./widgets.js";
 
 const DAY_MS = 86_400_000;
 const GPU_REFRESH_MS = 15_000;
@@ -75,7 +78,7 @@ function busyFraction(rows, from, to) {
 }
 
 function timeline(rows, from, to) {
-  const width = chartWidth();
+  const width = cardWidth();
   const [left, rowHeight] = [64, 28];
   const x = (timeMs) => left + ((timeMs - from) / (to - from)) * (width - left);
   const height = rows.length * rowHeight + 24;
@@ -102,10 +105,7 @@ const legend = (rows) => [...new Set(rows.flatMap(({ bars }) => bars).map((bar) 
   return h("span", { class: "legend" }, svg("svg", { class: `key c${colorIndex}`, viewBox: "0 0 12 20", "aria-hidden": "true" }, svg("rect", { class: "bar", y: 20 - barHeight, width: 12, height: barHeight })), type);
 });
 
-function heading(row) {
-  if (row.reason) return `${row.node_id}: ${row.reason}`;
-  return row.capacity ? `${row.node_id}: ${number(row.allocated)} of ${pluralize(row.capacity, capacityUnit(row))} allocated` : `${row.node_id} accepts no jobs`;
-}
+const describeAllocation = (row) => join([row.capacity > 0 && `${number(row.allocated)} of ${pluralize(row.capacity, capacityUnit(row))} allocated`, row.reason]);
 
 /** The GPU memory usage that the node last reported, by GPU UUID. It is fetched in the background. */
 let gpuMemory = { name: "", atMs: 0, gpus: {} };
@@ -124,7 +124,7 @@ const gpuTable = (peer, jobs, memoryByGpu) => table(["GPU", "Utilization", "Memo
   `${index} ${gpu.name || gpu.uuid}`,
   [h("progress", { value: gpu.busy_percent, max: 100, "aria-label": `Usage of GPU ${index}` }), `${gpu.busy_percent} %`],
   [memoryByGpu[gpu.uuid] ? `${formatBytes(memoryByGpu[gpu.uuid].used_bytes)} of ${formatBytes(gpu.memory_bytes)}` : formatBytes(gpu.memory_bytes), gpu.foreign_bytes > 0 && h("span", { class: "dim" }, `${formatBytes(gpu.foreign_bytes)} used by other processes`)],
-  gpu.fault || (peer.gpu_drains.some((drain) => drain.gpu === gpu.uuid) && "drained") || join(jobs.filter((job) => job.gpus.includes(gpu.uuid)).map((job) => [job.work_type, job.config, memoryByGpu[gpu.uuid]?.jobs[job.job] && `uses ${formatBytes(memoryByGpu[gpu.uuid].jobs[job.job])}`].filter(Boolean).join(" "))) || "none",
+  (gpu.fault && [badge("failed", "faulty"), h("span", { class: "dim" }, gpu.fault)]) || (peer.gpu_drains.some((drain) => drain.gpu === gpu.uuid) && badge("drained")) || join(jobs.filter((job) => job.gpus.includes(gpu.uuid)).map((job) => [job.work_type, job.config, memoryByGpu[gpu.uuid]?.jobs[job.job] && `uses ${formatBytes(memoryByGpu[gpu.uuid].jobs[job.job])}`].filter(Boolean).join(" "))) || "none",
   gpu.temperature_c ? `${gpu.temperature_c} °C` : "",
 ]));
 
@@ -148,19 +148,20 @@ export const node = {
     const { facts } = peer;
     const { bill, idle } = costs?.nodes.find((entry) => entry.node === name) ?? {};
     return [
-      h("header", { class: "view-header" }, h("h1", null, heading(row)),
-        hasScope("admin") && (row.capacity > 0 || peer.draining) && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain …" : "Drain …")),
-      store.status.voters.includes(name) && h("p", null, `This node is ${store.status.leader_id === name ? "the leader" : "a voter"}. `, h("a", { href: "#cluster" }, "Show its Raft state")),
-      why && h("p", { class: "lead" }, withInlineCode(shortenDigests(why.sentence))),
-      rows.some(({ bars }) => bars.length) && h("section", { class: "part" },
+      h("header", { class: "view-header" },
+        h("div", null, h("h1", null, name, " ", nodeBadge(row)), h("p", { id: "allocation", class: "dim" }, withInlineCode(describeAllocation(row)),
+          store.status.voters.includes(name) && [describeAllocation(row) && " · ", h("a", { href: "#cluster" }, store.status.leader_id === name ? "leader" : "voter")])),
+        hasScope("admin") && (row.capacity > 0 || peer.draining) && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain node …" : "Drain node …")),
+      why && h("p", { class: "lead" }, withInlineCode(shortenDigests(capitalizeMessage(why.sentence)))),
+      rows.some(({ bars }) => bars.length) && card("timeline",
         h("h2", null, `${number(100 * busyFraction(facts.gpus.length ? rows.slice(0, facts.gpus.length) : rows, from, now))} % allocated in the last ${formatDuration(now - from)}`, h("small", null, legend(rows))),
         timeline(rows, from, now)),
       h("div", { class: "two" },
-        h("section", null,
-          facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {})],
+        card("node-jobs",
+          facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), scrollable("GPUs", gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {}))],
           h("h2", null, jobs.length ? pluralize(jobs.length, "active job") : "No active jobs", h("small", null, h("a", { href: withParams("#jobs", { node: name }) }, "All jobs of this node"))),
-          h("ul", null, jobs.map((job) => h("li", null, h("a", { href: `#job/${encodeURIComponent(job.job)}` }, job.job), h("span", { class: "dim" }, ` for ${formatDuration(now - job.granted_at_ms)}`))))),
-        h("section", null, h("h2", null, bill && hasPrice(bill) ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : "Node details"),
+          h("ul", null, jobs.map((job) => h("li", null, jobLink(job.job, { withConfig: true }), h("span", { class: "dim" }, ` for ${formatDuration(now - job.granted_at_ms)}`))))),
+        card("node-details", h("h2", null, bill && hasPrice(bill) ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : "Node details"),
           h("dl", null, [
             ["Price", formatHourlyPrice(row) || (row.capacity > 0 && withInlineCode(`not set; to set it, run ${priceCommand(name)}`))],
             ["Idle", bill && row.capacity > 0 && join([`${formatDuration(idle.machine_ms)} of ${formatDuration(bill.machine_ms)} of machine time`, hasPrice(idle) && formatCost(idle)])],

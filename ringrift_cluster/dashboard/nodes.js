@@ -2,10 +2,11 @@
 
 import { h, withInlineCode } from "./dom.js";
 import { withParams } from "./address.js";
+import { badge } from "./badges.js";
 import { formatMoney } from "./cost.js";
 import { readCached, store } from "./polling.js";
 import { formatDuration, formatList, join, number, pluralize, shortenDigests } from "./text.js";
-import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter, statusLabel } from "./widgets.js";
+import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter } from "./widgets.js";
 
 const STATES = { busy: "busy", partly_idle: "partly idle", idle: "idle", no_capacity: "accepts no jobs", unschedulable: "unschedulable", unreachable: "unreachable", left: "left" };
 // Maximum number of idle nodes whose reason is fetched. The other idle nodes usually have the same reason.
@@ -13,6 +14,7 @@ const MAX_IDLE_REASONS = 6;
 // The age from which the view states how old the server's cached table is.
 const NOTABLE_AGE_MS = 5_000;
 
+export const nodeBadge = ({ state }) => badge(state, STATES[state], { partly_idle: "active", unschedulable: "warning" }[state]);
 export const capacityUnit = (row) => (row.gpus ? "GPU" : "CPU slot");
 export const formatHourlyPrice = (row) => (row.price === null ? "" : `${formatMoney(row.price)} per hour`);
 export const allocationHeading = ({ total, allocated, unit }) => (total ? `${number(allocated)} of ${pluralize(total, unit)} allocated` : "No nodes accept jobs");
@@ -41,9 +43,9 @@ const allocationCell = (row) => row.capacity > 0 && [
 
 const COLUMNS = [
   { title: "Node", sort: "node_id", cell: nameCell },
-  { title: "State", sort: "state", cell: (row) => statusLabel(row.state, STATES[row.state]) },
+  { title: "State", sort: "state", cell: (row) => nodeBadge(row) },
   { title: "Allocated", sort: "allocated", numeric: true, cell: allocationCell },
-  { title: "Utilization", sort: "utilization", numeric: true, cell: (row) => (row.utilization === null ? "–" : `${row.utilization} %`) },
+  { title: "Utilization", sort: "utilization", numeric: true, optional: true, cell: (row) => (row.utilization === null ? "–" : `${row.utilization} %`) },
   { title: "Activity", optional: true, cell: activityCell },
   { title: "Hardware", sort: "hardware", optional: true, cell: (row) => row.hardware },
   { title: "Release", sort: "release", optional: true, cell: (row) => row.release },

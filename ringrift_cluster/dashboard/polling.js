@@ -27,8 +27,8 @@ const SOURCES = {
   jobs: { title: "jobs", path: `search/jobs?status=${ACTIVE_JOBS}&limit=12`, minIntervalS: 9, maxIntervalS: 30 },
   pending: { title: "queue", path: "work/pending?limit=40", minIntervalS: 9, maxIntervalS: 60 },
   champions: { title: "ratings", path: "elo/champions?limit=200", minIntervalS: 20, maxIntervalS: 300 },
-  tests: { title: "gating matches", path: "gauntlet/results?status=running&limit=12", minIntervalS: 14, maxIntervalS: 120 },
-  pipeline: { title: "pipeline status", path: "pipeline/status", minIntervalS: 30, maxIntervalS: 60 },
+  // The progress of a job changes without an event.
+  overview: { title: "pipelines", path: "overview?stages=true", minIntervalS: 4, maxIntervalS: 9 },
   costs: { title: "costs", path: "costs?rows=false&nodes=false", minIntervalS: 120, maxIntervalS: 600 },
   tournaments: { title: "tournaments", path: "tournament/list?limit=6", minIntervalS: 30, maxIntervalS: 120 },
   searches: { title: "parameter searches", path: "cmaes/status?limit=6", minIntervalS: 30, maxIntervalS: 120 },

@@ -5,6 +5,7 @@ import { withParams } from "./address.js";
 import { sparkline } from "./chart.js";
 import { eventsPanel } from "./events.js";
 import { experimentsPanel } from "./experiments.js";
+import { jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
 import { ACTIVE_JOBS, hasScope, store } from "./polling.js";
 import { formatCompact, formatDuration, join, number, pluralize, shortenDigests } from "./text.js";
@@ -30,12 +31,12 @@ function queuePanel() {
           h("th", { scope: "row" }, type),
           Object.keys(COUNTED_STATUSES).map((name) => h("td", { class: "number" }, counts[name] ? itemsLink({ status: name, work_type: type }, number(counts[name])) : 0))),
         counts.pending > 0 && store.waitReasons[type] && h("tr", { key: `${type}?`, class: "reason" },
-          h("td", { colspan: 4 }, link("work", store.waitReasons[type].work), " is waiting: ", withInlineCode(shortenDigests(store.waitReasons[type].sentence)))),
+          h("td", { colspan: 4 }, workLink(store.waitReasons[type].work, { withConfig: true }), " is waiting: ", withInlineCode(shortenDigests(store.waitReasons[type].sentence)))),
       ]))),
     pending?.items.length > 0 && [
       h("h3", null, "Next in queue"),
       h("ol", { class: "next" }, pending.items.slice(0, MAX_NEXT_ITEMS).map((item) => h("li", { key: item.spec.work },
-        link("work", item.spec.work), h("span", { class: "dim" }, join([item.spec.config, `priority ${item.spec.priority}`, `waiting for ${formatDuration(status.clock_ms - item.created_at_ms)}`]))))),
+        workLink(item.spec.work), h("span", { class: "dim" }, join([item.spec.config, `priority ${item.spec.priority}`, `waiting for ${formatDuration(status.clock_ms - item.created_at_ms)}`]))))),
       pending.total > MAX_NEXT_ITEMS && h("p", { class: "more" }, itemsLink({ status: "pending", sort: "priority", descending: true }, `and ${number(pending.total - MAX_NEXT_ITEMS)} more`)),
     ],
   ];
@@ -46,7 +47,7 @@ function jobsPanel() {
   return [
     h("h2", { id: "active-jobs-title" }, "Active jobs", h("small", null, h("a", { href: "#jobs?status=failed,lost" }, "Failed jobs"))),
     !rows ? loading() : rows.length === 0 ? h("p", { class: "empty" }, "No jobs are active.") : table(["Job", "Node", "Progress", "Duration"], rows.map((job) => [
-      [link("job", job.job), h("span", { class: "dim" }, join([job.work_type, job.config]))], link("node", job.node),
+      [jobLink(job.job), h("span", { class: "dim" }, job.config || job.work_type)], link("node", job.node),
       jobProgress(job) ?? jobStatus(job.status), job.duration_ms ? formatDuration(job.duration_ms) : "–",
     ]), [3]),
     total > rows?.length && h("p", { class: "more" }, h("a", { href: withParams("#jobs", { status: ACTIVE_JOBS }) }, `and ${number(total - rows.length)} more`)),
@@ -58,19 +59,19 @@ const outOfTotal = (value, total) => [number(value), h("small", null, ` of ${num
 
 /** The key metrics: [name of the history series, title, function that returns the current value]. */
 const KEY_METRICS = [
-  ["games_per_hour", "Games per hour (last hour)", (status, values) => values.some((value) => value !== null) && formatCompact(mean(values.filter((value) => value !== null).slice(-4)))],
+  ["games_per_hour", "Games per hour", (status, values) => values.some((value) => value !== null) && formatCompact(mean(values.filter((value) => value !== null).slice(-4)))],
   ["gpus_busy", "Allocated GPUs", () => store.nodes?.summary.capacity.unit === "GPU" && outOfTotal(store.nodes.summary.capacity.allocated, store.nodes.summary.capacity.total)],
   ["jobs", "Active jobs", (status) => number(Object.values(status.jobs).reduce((sum, n) => sum + n, 0))],
   ["pending", "Pending items", (status) => formatCompact(status.work_queue.by_status.pending ?? 0)],
   ["peers_alive", "Reachable nodes", (status) => outOfTotal(status.alive_peers, status.total_peers)],
 ];
 
-export const metricTitle = (name) => (KEY_METRICS.find(([series]) => series === name)?.[1] ?? name).replace(" (last hour)", "");
+export const metricTitle = (name) => KEY_METRICS.find(([series]) => series === name)?.[1] ?? name;
 
 const metricTiles = () => KEY_METRICS.map(([name, title, currentValue]) => {
   const values = store.history?.series[name] ?? [];
   const value = currentValue(store.status, values);
-  return value && h("a", { key: name, class: "figure", href: `#history/${name}` },
+  return value && h("a", { key: name, class: "card figure", href: `#history/${name}` },
     h("span", { class: "label" }, title), h("span", { class: "value" }, value), sparkline(values, `${title} over up to 24 hours`));
 });
 
@@ -84,11 +85,11 @@ export const queue = {
     const { pending = 0, claimed = 0, running = 0 } = status.work_queue.by_status;
     return [
       h("header", { class: "view-header" }, h("h1", null, `${pluralize(running, "work item")} running, ${number(claimed)} starting, ${number(pending)} pending`),
-        hasScope("admin") && h("a", { class: "button", href: "#pause" }, status.paused ? "Resume …" : "Pause …")),
+        hasScope("admin") && h("a", { class: "button", href: "#pause" }, status.paused ? "Resume the cluster …" : "Pause the cluster …")),
       h("div", { class: "figures" }, metricTiles()),
       h("div", { class: "panels" }, Object.entries(PANELS).map(([id, panel]) => {
         const content = panel();
-        return content && h("section", { key: id, id, "aria-labelledby": `${id}-title` }, content);
+        return content && h("section", { key: id, id, class: "card", "aria-labelledby": `${id}-title` }, content);
       })),
     ];
   },

@@ -1,82 +1,74 @@
-// The Strength view, which is the home page: champion ratings, alerts, utilization, cost and running gating matches.
+// The home page: the headline, alerts, the rating and the pipeline of each config, utilization and cost.
 
 import { h, withInlineCode } from "./dom.js";
-import { chart, chartWithLegend, sprtBar } from "./chart.js";
-import { championHistories, describePeriod, describeRatedPeriod, explainPeriodMarks, isRollback, progressHeading } from "./champions.js";
-import { branchesLink, isGame } from "./branch_groups.js";
-import { describeMatch, gatingLink } from "./gauntlets.js";
-import { costPanel } from "./cost.js";
-import { allocationHeading, describeUtilization } from "./nodes.js";
 import { alertList, collectAlerts } from "./alerts.js";
-import { store, toLocalTime } from "./polling.js";
-import { capitalize, formatList, formatRating, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
-import { chartWidth, link, loading } from "./widgets.js";
+import { toneIcon } from "./badges.js";
+import { championHistory, progressHeading } from "./champions.js";
+import { configCard, configTable, matchOnlyCard } from "./config_cards.js";
+import { costPanel } from "./cost.js";
+import { rangeButtons } from "./elo_chart.js";
+import { chooseHeadline } from "./headline.js";
+import { allocationHeading, describeUtilization } from "./nodes.js";
+import { PROBLEM_STATES, findProblem } from "./pipeline.js";
+import { failedSources, store } from "./polling.js";
+import { pluralize, shortenDigests } from "./text.js";
+import { configNames, link, loading } from "./widgets.js";
 
-const DAY_MS = 86_400_000;
-const RANGES = [["1 day", DAY_MS], ["7 days", 7 * DAY_MS], ["all", Infinity]];
-// With more games than this, each game gets its own small chart.
-const MAX_LINES = 6;
-let selectedRange = 1;
+/** Up to this many configs all get a card. Of more configs, only the first `CARDS_BEFORE_TABLE` do. */
+const MAX_CARDS = 6;
+const CARDS_BEFORE_TABLE = 2;
+/** A node that has not heard from the leader for this long shows an outdated state. */
+const MAX_CONTACT_AGE_MS = 30_000;
 
-const selectRange = (index) => () => { selectedRange = index; dispatchEvent(new Event("draw")); };
-
-/** Build the chart line of one config's champion ratings, with a step at each change of champion. */
-export function championLine(history, kind) {
-  const points = history.steps.map((period) => ({
-    x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), tooltip: describeRatedPeriod(period),
+/** Return the rows of the overview or, if it could not be loaded, the part of them that the status contains. */
+function listRows() {
+  const { overview, status } = store;
+  return overview?.configs ?? configNames().map((config) => ({
+    config, parent: status.branches[config]?.parent, state: "unknown", activity: "", stages: [], games: 0, generations: 0, ...status.totals[config],
   }));
-  const change = `${history.gain ? signed(history.gain) : "±0"} ${describePeriod([history], store.status.clock_ms)}`;
-  const gain = history.changes ? change : "no new champion since yesterday";
-  return {
-    name: history.name, kind, points, stepped: true, href: `#config/${encodeURIComponent(history.name)}`,
-    now: history.champion ? formatRating(history.champion) : "",
-    note: history.champion ? (history.steps.length > 1 ? gain : "first model") : "no rated model",
-  };
 }
 
-/** Show the state of the training and evaluation stages, which explains why there is no rating yet. */
-function pipelineProgress() {
-  const stages = (store.pipeline?.configs ?? []).filter(({ config }) => isGame(config, store.status.branches)).flatMap(({ config, stages: configStages }) =>
-    configStages.filter((stage) => stage.stage === "evaluation" || stage.stage === "training").map((stage) => `${config} ${stage.stage}: ${stage.state}`));
-  return stages.length ? h("p", { class: "dim" }, withInlineCode(shortenDigests(stages.slice(0, 4).join(". ")))) : null;
+/** Return {row, history, branchRows} for each config that is trained, sorted by name. */
+function listTrainedConfigs(rows) {
+  const { status, champions } = store;
+  const rowsByParent = Map.groupBy(rows, (row) => row.parent || "");
+  const historyOf = ({ config }) => championHistory(config, champions && Object.hasOwn(champions.configs, config) ? champions.configs[config] : undefined, status.clock_ms);
+  return (rowsByParent.get("") ?? []).filter((row) => !status.evaluation_only_configs.includes(row.config))
+    .sort((a, b) => a.config.localeCompare(b.config, "en", { numeric: true }))
+    .map((row) => ({ row, history: historyOf(row), branchRows: rowsByParent.get(row.config) ?? [] }));
 }
 
-/** Draw all lines in one chart, or one small chart per line if there are more than MAX_LINES. */
-export function strengthChart(lines, label) {
-  const now = Date.now();
-  const earliestMs = Math.min(now - 60_000, ...lines.flatMap((line) => line.points.slice(0, 1).map((point) => point.x)));
-  const from = Math.max(earliestMs, now - RANGES[selectedRange][1]);
-  const width = chartWidth();
-  const commonOptions = { from, to: now, unit: "Elo", label };
-  if (lines.length <= MAX_LINES) {
-    return chartWithLegend(lines, { ...commonOptions, width, height: Math.max(width < 500 ? 240 : 320, 34 * lines.length + 60), empty: "Ratings appear after the first evaluation" });
-  }
-  const values = lines.flatMap((line) => line.points.flatMap((point) => [point.y - point.error, point.y + point.error]));
-  const columns = Math.max(Math.floor(width / 300), 1);
-  return h("div", { class: "small-charts" }, lines.map((line) => h("section", { key: line.name },
-    h("h2", null, h("a", { href: line.href }, line.name), ` ${line.now} `, h("small", null, line.note)),
-    chart([line], { ...commonOptions, width: chartWidth(columns), height: 150, low: Math.min(...values), high: Math.max(...values), empty: "No rated model" }))));
+/** Order configs for a long list: problems first, paused configs last. */
+function rankByUrgency({ row, branchRows }) {
+  const problem = [row, ...branchRows].map(findProblem).find(Boolean);
+  return problem ? PROBLEM_STATES.indexOf(problem.state) : PROBLEM_STATES.length + Number(row.state === "paused");
 }
 
-/** Render the buttons that select the time range of the charts. */
-export const rangeButtons = () => h("p", { class: "choices", role: "group", "aria-label": "Time range" }, RANGES.map(([title], index) =>
-  h("button", { "aria-pressed": String(index === selectedRange), onclick: selectRange(index) }, title)));
-
-/** Render links to the experiment branches of each game that has any. */
-function branchLinks(histories) {
-  const links = histories.map((history) => branchesLink(history.name, store.status.branches, history.name)).filter(Boolean);
-  if (links.length > MAX_LINES) return h("p", { class: "dim" }, h("a", { href: "#branches" }, `${number(links.length)} configs have branches`));
-  return links.length > 0 && h("p", { class: "dim" }, links.map((element, index) => [index > 0 && " · ", element]));
+function configSections(entries) {
+  if (entries.length <= MAX_CARDS) return entries.map(configCard);
+  const ranked = entries.toSorted((a, b) => rankByUrgency(a) - rankByUrgency(b));
+  return [ranked.slice(0, CARDS_BEFORE_TABLE).map(configCard), configTable(ranked.slice(CARDS_BEFORE_TABLE))];
 }
 
-const isTrained = (config) => store.status.totals[config] && !store.status.evaluation_only_configs.includes(config);
+function describeProgress(entries, rows) {
+  if (!rows.length) return "No config exists yet";
+  if (!entries.length) return "No config is being trained";
+  return store.champions ? progressHeading(entries.map((entry) => entry.history), store.status.clock_ms) : "The ratings could not be loaded";
+}
 
-/** Point to the results of configs without training, which have no champions to chart. */
-const evaluationOnlyNote = (configs, withHeading) => configs.length > 0 && [
-  withHeading && h("h1", null, "No config is being trained"),
-  h("p", { id: "evaluation-only", class: "dim" }, `${formatList(configs)} only ${configs.length === 1 ? "plays" : "play"} matches. See the `,
-    h("a", { href: "#tests" }, "A/B tests"), " and the ", h("a", { href: "#queue" }, "tournaments"), "."),
-];
+function isStateStale() {
+  const { status, error } = store;
+  return Boolean(error) || !status.leader_id || (!status.is_leader && status.contact_age_ms > MAX_CONTACT_AGE_MS) || failedSources(["overview"]).length > 0;
+}
+
+const commandExample = (title, text, commands) => h("div", null, h("h3", null, title), h("p", { class: "dim" }, text), h("pre", { tabindex: 0 }, commands.join("\n")));
+
+const welcomeCard = () => h("section", { key: "welcome", id: "welcome", class: "card" },
+  h("h2", null, "Train your first game"),
+  h("p", null, "A config is a game that is being trained. Its rating, its pipeline and its games will appear here."),
+  h("div", { class: "two" },
+    commandExample("Start from an example project", "Connect Four in a few short programs, which you can replace with your own.", ["ringrift-node init ~/connect-four", "ringrift-node projects add ~/connect-four"]),
+    commandExample("Train a game without writing code", "This requires the OpenSpiel extra on the nodes.", ["ringrift-node configs create hex7 \\", "  --openspiel 'hex(board_size=7)'"])));
 
 function utilizationPanel() {
   if (!store.nodes) return loading();
@@ -96,43 +88,31 @@ function utilizationPanel() {
   ];
 }
 
-function gatingPanel() {
-  if (!store.tests) return loading();
-  const matches = store.tests.gauntlets;
-  return [
-    h("h2", null, matches.length ? `${capitalize(spellNumber(matches.length))} gating ${matches.length === 1 ? "match is" : "matches are"} running` : "No gating matches are running", h("small", null, h("a", { href: "#tests" }, "All tests"))),
-    h("ul", { class: "running-tests" }, matches.map((match) => {
-      const reading = store.tests.readings[match.spec.gauntlet];
-      return h("li", { key: match.spec.gauntlet }, h("p", null, gatingLink(match, store.tests.names)), sprtBar(reading), h("p", { class: "dim" }, describeMatch(match, reading)));
-    })),
-  ];
-}
-
 export const strength = {
-  title: "Strength",
-  sources: () => ["champions", "tests", "costs", ...(store.champions && !Object.values(store.champions.configs).some((config) => config.day_change) ? ["pipeline"] : [])],
+  title: "Overview",
+  sources: () => ["overview", "champions", "costs"],
   draw() {
-    const { status, champions } = store;
-    if (!champions) return h("h1", null, "Loading…");
-    const histories = championHistories(champions.configs, status.clock_ms).filter((history) => isGame(history.name, status.branches) && (history.steps.length || isTrained(history.name)));
-    const isEvaluationOnly = !histories.length && status.evaluation_only_configs.length > 0;
+    if (!store.error && ["overview", "champions"].some((name) => !store[name] && !failedSources([name]).length)) return h("h1", null, "Loading…");
+    const { status } = store;
+    const rows = listRows();
+    const entries = listTrainedConfigs(rows);
     const alerts = collectAlerts();
-    const lines = histories.map(championLine);
+    const { title, notes, tone } = chooseHeadline({
+      rows, progress: describeProgress(entries, rows), isStale: isStateStale(), isClusterPaused: status.paused, alertCount: alerts.length - Number(status.paused),
+    });
+    const hasRatings = entries.some(({ history }) => history.champion);
     return [
-      !isEvaluationOnly && [
-        h("header", { class: "view-header" }, h("h1", null, progressHeading(histories, status.clock_ms)), rangeButtons()),
-        h("p", { class: "dim" }, "Elo rating of each config's champion. Each step is a change of champion. The band and ± show the 95 % confidence interval (CI). ",
-          explainPeriodMarks(histories.flatMap((history) => history.steps))),
-        branchLinks(histories),
-        strengthChart(lines, progressHeading(histories, status.clock_ms)),
-        !lines.some((line) => line.points.length) && pipelineProgress(),
-      ],
-      evaluationOnlyNote(status.evaluation_only_configs, isEvaluationOnly),
-      h("div", { class: "three" },
-        h("section", { id: "needs" }, h("h2", null, alerts.length ? pluralize(alerts.length, "alert") : "No alerts"), alertList(alerts)),
-        h("section", { id: "at-work" }, utilizationPanel()),
-        h("section", { id: "cost" }, costPanel())),
-      h("section", { id: "running-tests" }, gatingPanel()),
+      h("header", { key: "headline", id: "headline", class: "view-header", "data-tone": tone },
+        h("div", null, h("h1", null, tone && toneIcon(tone), title), h("p", { class: "dim" }, notes.map((note) => `${note}. `))),
+        hasRatings && rangeButtons()),
+      alerts.length > 0 && h("section", { key: "alerts", id: "needs", class: "card", "aria-label": pluralize(alerts.length, "alert") }, alertList(alerts)),
+      !rows.length && !isStateStale() && welcomeCard(),
+      configSections(entries),
+      hasRatings && h("p", { key: "note", class: "dim" }, "Each step of a curve is a change of champion. The band and ± show the 95 % confidence interval."),
+      matchOnlyCard(rows.filter((row) => status.evaluation_only_configs.includes(row.config))),
+      h("div", { key: "resources", class: "two" },
+        h("section", { id: "at-work", class: "card" }, utilizationPanel()),
+        h("section", { id: "cost", class: "card" }, costPanel())),
     ];
   },
 };

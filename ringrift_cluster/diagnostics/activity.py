@@ -12,7 +12,7 @@ from ringrift_cluster.controllers.training.promotion import list_open_gating_mat
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.protocol.overview import ConfigState
+from ringrift_cluster.protocol.overview import ConfigState, GatingProgress, StageProgress
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from statemachine import queries
@@ -34,13 +34,15 @@ from statemachine.work.window import totals_with_shared_games
 MAX_CHECKED_MODELS = 16
 #: Maximum length of a quoted error.
 MAX_DETAIL = 300
-_STAGE_LABELS = {"selfplay": "self-play", "initial": "first model"}
+STAGE_LABELS = {"selfplay": "self-play", "initial": "first model"}
 
 
 class Activity(NamedTuple):
     state: ConfigState
     summary: str
     detail: str = ""
+    #: The work item that has failed.
+    work: str = ""
 
 
 def describe_activity(state: State, key: str, config: GameConfig, get_pipeline: Callable[[], Pipeline]) -> Activity:
@@ -57,6 +59,11 @@ def describe_activity(state: State, key: str, config: GameConfig, get_pipeline: 
     )
     first_line, _, _ = activity.detail.partition("\n")
     return activity._replace(detail=first_line[:MAX_DETAIL])
+
+
+def is_config_paused(state: State, key: str, config: GameConfig) -> bool:
+    stop = _describe_stop(state, key, config)
+    return stop is not None and stop.state is ConfigState.PAUSED
 
 
 def _describe_stop(state: State, key: str, config: GameConfig) -> Activity | None:
@@ -79,28 +86,40 @@ def _describe_stop(state: State, key: str, config: GameConfig) -> Activity | Non
 def _describe_growth_attempt(state: State, key: str) -> Activity | None:
     if key not in state.index.growth_parents:
         return None
-    is_running = any(_count_live_items(state, key, stage) for stage in state.configs()[key].stages)
+    is_running = any(count_live_items(state, key, stage) for stage in state.configs()[key].stages)
     config_state = ConfigState.RUNNING if is_running else ConfigState.WAITING
     return Activity(config_state, describe_attempt_step(state, state.branches[key]))
 
 
-def _list_model_stages(config: GameConfig) -> list[str]:
+def list_model_stages(config: GameConfig) -> list[str]:
     """Return the stages that produce the next model, in pipeline order."""
     return [name for name in config.stages if name not in ("selfplay", "evaluation")]
 
 
-def _count_live_items(state: State, key: str, stage: str) -> int:
+def count_live_items(state: State, key: str, stage: str) -> int:
     return sum(state.index.count_open_items(stage, key, status) for status in LIVE_WORK)
 
 
 def _describe_failure(state: State, key: str, config: GameConfig) -> Activity | None:
     if config.evaluation_only:
         return None
-    if failure := _describe_training_retry(state, key) or _describe_failed_model_stage(state, key, config):
-        return failure
-    if selfplay := find_selfplay_failures(state, key):
-        summary = f"self-play failed {format_count(selfplay.count, 'time')}"
-        return Activity(ConfigState.FAILING, summary, summarize_item_error(state, state.work[selfplay.work]))
+    return (
+        _describe_training_retry(state, key)
+        or describe_failed_model_stage(state, key, config)
+        or describe_failed_selfplay(state, key)
+        or describe_failed_gating(state, key)
+    )
+
+
+def describe_failed_selfplay(state: State, key: str) -> Activity | None:
+    selfplay = find_selfplay_failures(state, key)
+    if selfplay is None:
+        return None
+    summary = f"self-play failed {format_count(selfplay.count, 'time')}"
+    return Activity(ConfigState.FAILING, summary, summarize_item_error(state, state.work[selfplay.work]), selfplay.work)
+
+
+def describe_failed_gating(state: State, key: str) -> Activity | None:
     undecided = next(iter_candidates_with_failed_evaluation(state, key, MAX_CHECKED_MODELS), None)
     if undecided is not None and not list_open_gating_matches(state, key, GauntletStatus.RUNNING):
         summary = f"gating g{state.models[undecided.digest].generation} failed"
@@ -118,11 +137,11 @@ def _describe_training_retry(state: State, key: str) -> Activity | None:
     return Activity(ConfigState.FAILING, f"{item.spec.work_type} failed; retrying", summarize_item_error(state, item))
 
 
-def _describe_failed_model_stage(state: State, key: str, config: GameConfig) -> Activity | None:
+def describe_failed_model_stage(state: State, key: str, config: GameConfig) -> Activity | None:
     """Describe the stage that has failed most recently since the config's last model, unless it is running again."""
-    stages = _list_model_stages(config)
+    stages = list_model_stages(config)
     for stage in stages:
-        if _count_live_items(state, key, stage):
+        if count_live_items(state, key, stage):
             return None
     newest_model = next(reversed(state.index.models.get(key, ())), None)
     since_ms = state.models[newest_model[1]].created_at_ms if newest_model else 0
@@ -143,30 +162,44 @@ def _describe_failed_model_stage(state: State, key: str, config: GameConfig) -> 
     repetitions = f" {attempts} times" if attempts > 1 else ""
     return Activity(
         ConfigState.FAILING,
-        f"{_STAGE_LABELS.get(stage, stage)} failed{repetitions}",
+        f"{STAGE_LABELS.get(stage, stage)} failed{repetitions}",
         summarize_item_error(state, latest),
+        latest.work,
     )
 
 
 def _describe_running_work(state: State, key: str, config: GameConfig) -> Activity | None:
     """Describe the running stage that is closest to a promotion."""
-    is_evaluating = _count_live_items(state, key, "evaluation") > 0
+    is_evaluating = count_live_items(state, key, "evaluation") > 0
     tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
     gating_tests = [test for test in tests if classify_gauntlet_kind(test) is PlayerTestKind.GATING]
     if is_evaluating and gating_tests:
         return Activity(ConfigState.RUNNING, _describe_test(state, config, "gating", gating_tests[0]))
-    for stage in reversed(_list_model_stages(config)):
-        if _count_live_items(state, key, stage):
+    for stage in reversed(list_model_stages(config)):
+        if count_live_items(state, key, stage):
             return Activity(ConfigState.RUNNING, "creating the first model" if stage == "initial" else stage)
-    if _count_live_items(state, key, "selfplay"):
-        totals = totals_with_shared_games(state, key)
-        new_games = totals.untrained_game_count if totals else 0
-        needed_games = config.training.games_between
-        progress = f"{new_games:,} of {needed_games:,}" if new_games < needed_games else f"{new_games:,} new"
-        return Activity(ConfigState.RUNNING, f"self-play: {progress} games")
+    if count_live_items(state, key, "selfplay"):
+        return Activity(ConfigState.RUNNING, f"self-play: {describe_new_games(count_new_games(state, key, config))}")
     if is_evaluating and tests:
         return Activity(ConfigState.RUNNING, _describe_test(state, config, "checking", tests[0]))
     return Activity(ConfigState.RUNNING, "playing matches") if is_evaluating else None
+
+
+def count_new_games(state: State, key: str, config: GameConfig) -> StageProgress:
+    """Return the number of games that no model has been trained on, and the number that starts the next training."""
+    totals = totals_with_shared_games(state, key)
+    return StageProgress(totals.untrained_game_count if totals else 0, config.training.games_between, "games")
+
+
+def describe_new_games(games: StageProgress) -> str:
+    return f"{games.count:,} of {games.target:,} games" if games.count < games.target else f"{games.count:,} new games"
+
+
+def compute_gating_progress(state: State, config: GameConfig, test: Gauntlet) -> GatingProgress:
+    calibration = compute_seat_calibration(state, config, test)
+    sample = sprt.build_gauntlet_score_sample(test, calibration.self_play_sample if calibration else None)
+    sequential_test = sprt.build_gauntlet_sprt(test)
+    return GatingProgress(test.spec.gauntlet, sequential_test.llr(sample), *sequential_test.bounds)
 
 
 def _describe_test(state: State, config: GameConfig, verb: str, test: Gauntlet) -> str:
@@ -175,17 +208,15 @@ def _describe_test(state: State, config: GameConfig, verb: str, test: Gauntlet) 
     games = total_games(test.tally)
     if not games:
         return subject
-    calibration = compute_seat_calibration(state, config, test)
-    sample = sprt.build_gauntlet_score_sample(test, calibration.self_play_sample if calibration else None)
-    return f"{subject}: {games:,} games, LLR {sprt.build_gauntlet_sprt(test).llr(sample):z.1f}"
+    return f"{subject}: {games:,} games, LLR {compute_gating_progress(state, config, test).llr:z.1f}"
 
 
 def _describe_wait(state: State, key: str, config: GameConfig, get_pipeline: Callable[[], Pipeline]) -> Activity:
     # The earliest pending stage of a chain is the one that can run, and a test or a new model precedes more self-play.
-    for stage in ("evaluation", *_list_model_stages(config), "selfplay"):
+    for stage in ("evaluation", *list_model_stages(config), "selfplay"):
         if state.index.count_open_items(stage, key, WorkStatus.PENDING):
             reason = next((view.state for view in get_pipeline().stages if view.stage == stage), "")
-            return Activity(ConfigState.WAITING, f"{_STAGE_LABELS.get(stage, stage)} is queued", reason)
+            return Activity(ConfigState.WAITING, f"{STAGE_LABELS.get(stage, stage)} is queued", reason)
     if config.evaluation_only:
         return Activity(ConfigState.IDLE, "no test is running")
     if target_message := describe_if_target_elo_reached(state, key):

@@ -52,6 +52,8 @@ MAX_SAMPLE_SIZE = 1_000
 MAX_ITEMS = 16
 #: Maximum number of reasons listed in one message.
 MAX_LISTED_REASONS = 3
+#: The codes of the obstacles that apply to all nodes and do not end by themselves.
+BLOCKING_OBSTACLES = ("placement_off", "input_unserved", "dependency_missing")
 #: Advice for each node obstacle code whose own message does not include a remedy.
 REMEDIES = {
     "draining": "run `ringrift-node nodes undrain {node}` to resume scheduling",
@@ -149,6 +151,24 @@ class SchedulingExplainer:
             else:
                 heads += islice(entries, 1)
         return state.work[min(heads)[2]] if heads else None
+
+    def is_item_blocked(self, item: Work) -> bool:
+        """Return whether a pending item needs more than time and free capacity to start. A pause does not count."""
+        state, spec = self._state, item.spec
+        if obstacle := self._find_cluster_wide_obstacle() or self._find_item_obstacle(item):
+            return obstacle.code in BLOCKING_OBSTACLES
+        if item.work in self._next_scheduling_pass.allocations:
+            return False
+        needs = state.resource_needs(spec)
+        lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+        usable_nodes = (
+            peer
+            for peer in state.peers.values()
+            if find_node_obstacle(peer, spec.work_type, needs, (), state.limits, lacked) is None
+            and self._find_shortfall_if_idle(peer, item, lacked) is None
+            and self._find_start_failure_obstacle(peer, item) is None
+        )
+        return len(list(islice(usable_nodes, needs.nodes))) < needs.nodes
 
     def is_delayed_only_by_more_urgent_work(self, item: Work) -> bool:
         """Check whether a pending item is delayed only by more urgent work.

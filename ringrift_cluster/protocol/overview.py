@@ -12,6 +12,9 @@ from ringrift_cluster.protocol.base import View
 
 class OverviewQuery(View, frozen=True, kw_only=True):
     config: Annotated[str, Meta(max_length=64, description="Return only the row of this config.")] = ""
+    stages: Annotated[bool, Meta(description="Include the state of each config's self-play, training and gating.")] = (
+        False
+    )
 
 
 class ConfigState(StrEnum):
@@ -27,6 +30,60 @@ class ConfigState(StrEnum):
     PAUSED = "paused"
     #: It has nothing to do: it has reached its target, it only plays tests, or it is a branch that has ended.
     IDLE = "idle"
+
+
+class StageState(StrEnum):
+    """The condition of one stage of a pipeline."""
+
+    #: At least one of its jobs is running.
+    RUNNING = "running"
+    #: Its work is queued, and starts when a node has capacity.
+    QUEUED = "queued"
+    #: It has no work, usually because it needs the result of another stage.
+    WAITING = "waiting"
+    #: Its program has failed, and another attempt is queued or has yet to get further.
+    RETRYING = "retrying"
+    #: It has failed and has not succeeded since.
+    FAILING = "failing"
+    #: It cannot continue until something changes, for example because no node can run its work.
+    BLOCKED = "blocked"
+    #: The config or the whole cluster is paused.
+    PAUSED = "paused"
+
+
+class StageProgress(Struct, frozen=True):
+    """A count and its target, such as 120 of 200 games. The count can exceed the target."""
+
+    count: int
+    target: int
+    unit: str
+
+
+class GatingProgress(Struct, frozen=True):
+    """The log-likelihood ratio of a gating test, and the bounds at which the candidate is rejected and accepted."""
+
+    test_id: str
+    llr: float
+    lower: float
+    upper: float
+
+
+class StageOverview(Struct, frozen=True, kw_only=True):
+    """The progress or the blocker of one stage of a config's pipeline."""
+
+    #: `selfplay`, `training` or `gating`. `training` includes the first model and the stages before and after training.
+    stage: str
+    state: StageState
+    #: A few words on what the stage is doing, such as `g13: 212 games, LLR 1.9`.
+    summary: str
+    #: The cause of a failure or a wait, in one line. Empty if `summary` says everything.
+    detail: str = ""
+    #: Number of the stage's work items that have a job.
+    jobs: int = 0
+    progress: StageProgress | None = None
+    gating: GatingProgress | None = None
+    #: The job that failed last or, otherwise, the running job that produces the next model.
+    job: str = ""
 
 
 class ConfigOverview(Struct, frozen=True, kw_only=True):
@@ -58,6 +115,8 @@ class ConfigOverview(Struct, frozen=True, kw_only=True):
     #: Number of models.
     generations: int = 0
     promotions: int = 0
+    #: Self-play, training and gating. Empty unless `stages` was requested and the config is being trained or paused.
+    stages: list[StageOverview] = []
 
 
 class QuarantinedNode(Struct, frozen=True):

@@ -17,6 +17,8 @@ class StageView(Struct, frozen=True):
     state: str
     #: Number of work items that are assigned to a node, but whose job has not started yet.
     starting: int = 0
+    #: Whether the stage has no job, and its first queued item would not start even if the nodes were idle.
+    is_blocked: bool = False
 
 
 class Pipeline(Struct, frozen=True):

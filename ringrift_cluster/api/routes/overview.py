@@ -17,6 +17,7 @@ from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
+from ringrift_cluster.diagnostics.stages import collect_live_items, describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.ratings import RatingCache
@@ -50,18 +51,22 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
     """
     # The scheduling pass is computed once, not once per config.
     get_explainer = cache(SchedulingExplainer)
+    get_live_items = cache(collect_live_items)
 
     def read_row(state: State, key: str) -> _UnratedRow | None:
         config = state.config(key)
         if config is None:
             return None
 
+        @cache
         def get_pipeline() -> Pipeline:
             return call.services.pipelines.get(
                 state, key, lambda: build_pipeline_status(state, key, config, get_explainer(state))
             )
 
         row = _build_row(state, key, describe_activity(state, key, config, get_pipeline))
+        if query.stages:
+            row = replace(row, stages=describe_stages(state, key, config, get_live_items(state), get_pipeline))
         return _UnratedRow(row, *champion_history.read_results_and_periods(state, key))
 
     entries = await read_state_per_key(call, lambda state: _list_configs(state, query.config), read_row, query)

@@ -59,12 +59,14 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
     running = state.index.count_open_items(name, key, WorkStatus.RUNNING)
     starting = state.index.count_open_items(name, key, WorkStatus.CLAIMED)
     pending = state.index.count_open_items(name, key, WorkStatus.PENDING)
+    is_blocked = False
     if running or starting:
         counts = {"running": running, "starting": starting}
         summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
         summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"
+        is_blocked = reasons.is_item_blocked(state.work[first_item])
     else:
         summary = explain_idle_stage(state, key, config, name)
     # Keep only the first line of a job's error output, which summarizes the failure.
@@ -75,4 +77,4 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
         summary += f"; the last gating match of {model_name} failed and will be retried later: {failure_reason}"
     if name == "evaluation" and (warning := build_low_gating_game_limit_warning(state, key, config)):
         summary += f"; {warning}"
-    return StageView(name, running, pending, summary, starting)
+    return StageView(name, running, pending, summary, starting, is_blocked)

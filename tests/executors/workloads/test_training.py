@@ -45,7 +45,9 @@ def shard(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("lines", [False, True])
-def test_the_losses_fall_on_heuristic_games(tmp_path: Path, shard: Path, lines: bool) -> None:
+def test_the_losses_fall_on_heuristic_games(
+    tmp_path: Path, shard: Path, lines: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
     words = [*SMALL, "--data", str(shard), "--steps", "120", "--learning-rate", "0.004"]
     if lines:
         game = games.load("connect4_2p")
@@ -62,6 +64,9 @@ def test_the_losses_fall_on_heuristic_games(tmp_path: Path, shard: Path, lines: 
     assert float(last["value_loss"]) < math.log(2) + 0.01
     _, steps = net.load(tmp_path / "out" / "model.pt", games.load("connect4_2p"))
     assert steps == 120
+    *_, last_progress_line, summary = capsys.readouterr().out.splitlines()
+    assert last["policy_loss"] in last_progress_line
+    assert last["validation_policy_loss"] in summary
 
 
 def test_a_dead_score_head_comes_alive_and_stays_alive_at_a_high_rate(tmp_path: Path, shard: Path) -> None:

@@ -71,7 +71,9 @@ def test_the_overview_agrees_with_the_ratings(cli: Any, client: Client) -> None:
     assert row.day_change == pytest.approx(ratings[NEW] - ratings[OLD], abs=0.1)
     cli("pause", CONFIG, "--reason", "new cables")
     (row,) = client.overview(CONFIG).configs
-    assert (row.state, row.detail) == ("paused", "new cables")
+    assert (row.state, row.detail, row.stages) == ("paused", "new cables", [])
+    (row,) = client.overview(CONFIG, stages=True).configs
+    assert [stage.stage for stage in row.stages] == ["selfplay", "training", "gating"]
     with pytest.raises(NotFound):
         client.overview("connect5")
 

@@ -1,0 +1,48 @@
+// The chart of a config's champion ratings over time, and the buttons that select its time range.
+
+import { h, svg } from "./dom.js";
+import { chart } from "./chart.js";
+import { describePeriod, describeRatedPeriod, isRollback } from "./champions.js";
+import { store, toLocalTime } from "./polling.js";
+import { margin95, signed } from "./text.js";
+
+const DAY_MS = 86_400_000;
+const RANGES = [["1 day", DAY_MS], ["7 days", 7 * DAY_MS], ["All", Infinity]];
+let selectedRange = 1;
+
+const selectRange = (index) => () => { selectedRange = index; dispatchEvent(new Event("draw")); };
+
+export const rangeButtons = () => h("p", { class: "segments", role: "group", "aria-label": "Time range" }, RANGES.map(([title], index) =>
+  h("button", { "aria-pressed": String(index === selectedRange), onclick: selectRange(index) }, title)));
+
+/** Build the chart line of a config's champions, with a step at each change of champion. */
+export const championLine = (history, kind = 0) => ({
+  name: history.name, kind, stepped: true,
+  points: history.steps.map((period) => ({ x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), tooltip: describeRatedPeriod(period) })),
+});
+
+/** Describe the recent change of a config's rating, such as "+86 since yesterday". */
+export function describeGain(history) {
+  if (history.steps.length < 2) return "first model";
+  if (!history.changes) return "no new champion since yesterday";
+  return `${history.gain ? signed(history.gain) : "±0"} ${describePeriod([history], store.status.clock_ms)}`;
+}
+
+/** Return the selected time range as {from, to}. It starts no earlier than the first point. */
+export function selectTimeRange(lines) {
+  const now = Date.now();
+  const earliestMs = Math.min(now - 60_000, ...lines.flatMap((line) => line.points.slice(0, 1).map((point) => point.x)));
+  return { from: Math.max(earliestMs, now - RANGES[selectedRange][1]), to: now };
+}
+
+export const eloChart = (lines, options) =>
+  chart(lines, { ...selectTimeRange(lines), label: `Elo of ${lines[0].name}`, unit: "Elo", empty: "No model is rated yet", ...options });
+
+/** Draw the points of a champion line without axes. Sparklines that are compared must get the same range. */
+export function eloSparkline(points, { from, to, low, high }, label) {
+  const x = (point) => (1 + (118 * Math.max(point.x - from, 0)) / (to - from)).toFixed(1);
+  const y = (point) => (22 - (20 * (point.y - low)) / (high - low || 1)).toFixed(1);
+  const steps = points.map((point, index) => (index ? `H${x(point)}V${y(point)}` : `M${x(point)} ${y(point)}`));
+  return points.length > 0 && svg("svg", { class: "spark", viewBox: "0 0 120 24", preserveAspectRatio: "none", role: "img", "aria-label": label },
+    svg("path", { d: `${steps.join("")}H119`, class: "line" }));
+}

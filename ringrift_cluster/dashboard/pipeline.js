@@ -1,0 +1,44 @@
+// Shows the self-play, training and gating of a config, from its row in `GET /overview`.
+
+import { h, withInlineCode } from "./dom.js";
+import { badge, toneIcon, toneOf } from "./badges.js";
+import { sprtBar } from "./chart.js";
+import { capitalizeMessage, pluralize, shortenDigests } from "./text.js";
+
+export const STAGE_TITLES = { selfplay: "Self-play", training: "Training", gating: "Gating" };
+/** The states of a stage that need attention, most severe first. */
+export const PROBLEM_STATES = ["failing", "retrying", "blocked"];
+
+/** Return the most severe problem of a config as {state, stage}, or null. `stage` is unknown if a node sends no stages. */
+export function findProblem({ state: configState, stages }) {
+  for (const state of PROBLEM_STATES) {
+    const stage = stages.find((candidate) => candidate.state === state);
+    if (stage) return { state, stage: stage.stage };
+  }
+  return configState === "failing" ? { state: "failing" } : null;
+}
+
+export const configBadge = (row) => badge(findProblem(row)?.state ?? row.state);
+
+/** A stage that waits for another stage is in its normal state, so it is shown more quietly than queued work. */
+const stageTone = ({ state }) => (state === "waiting" ? "neutral" : toneOf(state));
+export const stageBadge = (stage) => badge(stage.state, stage.state, stageTone(stage));
+
+function progressBar({ stage, progress, gating }, config) {
+  if (gating) return h("div", { class: "llr" }, h("span", null, "reject"), sprtBar(gating), h("span", null, "accept"));
+  return progress?.target > 0 && h("progress", { value: Math.min(progress.count, progress.target), max: progress.target, "aria-label": `${STAGE_TITLES[stage]} of ${config}` });
+}
+
+function summaryLink({ summary, job, gating }) {
+  const href = job ? `#job/${encodeURIComponent(job)}` : gating && `#gating/${encodeURIComponent(gating.test_id)}`;
+  return href ? h("a", { href }, summary) : summary;
+}
+
+const stageItem = (stage, config) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
+  h("span", { class: "step" }, toneIcon(stageTone(stage))),
+  h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage)),
+  h("p", null, summaryLink(stage)),
+  progressBar(stage, config),
+  stage.detail && h("p", { class: "detail" }, withInlineCode(shortenDigests(capitalizeMessage(stage.detail)))));
+
+export const stageList = ({ config, stages }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config)));

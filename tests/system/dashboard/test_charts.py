@@ -1,0 +1,125 @@
+"""Tests of the functions that label axes, pair losses and name jobs, called directly in the browser."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
+from tests.support.fleet import Fleet
+from tests.support.http_server import serve_app
+from tests.system.dashboard.page import Page
+
+long = pytest.mark.long("test-dashboard")
+SUFFIXES = {"K": "e3", "M": "e6", "B": "e9", "T": "e12"}
+
+
+@pytest.fixture(autouse=True)
+def _open_empty_page(page: Page, services: Services) -> Iterator[None]:
+    with serve_app(create_app(services)) as url:
+        page.open(f"{url}/health")  # any document can import the modules
+        yield
+
+
+def call_module(page: Page, module: str, function: str, cases: list[Any]) -> Any:
+    """Return the result of `function`, which receives the module and one case, for each case."""
+    script = f"""
+    const [cases, done] = arguments
+    import('./dashboard/{module}.js').then((module) => done(cases.map((entry) => ({function})(module, entry))))
+      .catch((error) => done(String(error)))
+    """
+    return page.browser.execute_async_script(script, cases)
+
+
+def parse_label(label: str) -> float:
+    text = label.replace(",", "").replace("\N{MINUS SIGN}", "-")
+    return float(text[:-1] + SUFFIXES.get(text[-1], text[-1]))
+
+
+def test_value_labels_are_distinct_and_exact_at_any_range(page: Page) -> None:
+    rng = random.Random(1)
+    cases = [(2.535, 2.548, False), (0.0, 0.0, False), (1.0, 1.0 + 2e-16, False), (1e-30, 1e30, True)]
+    for _ in range(200):
+        log = rng.random() < 0.3
+        low = 10 ** rng.uniform(-15, 15) * (1 if log else rng.choice((-1, 1)))
+        cases.append((low, low + abs(low) * 10 ** rng.uniform(-14, 4), log))
+    function = """({ chart }, [low, high, log]) => {
+      const line = { points: [{ x: 0, y: low }, { x: 1, y: high }] }
+      const options = { from: 0, to: 1, width: 600, log, format: (value) => Number(value.toPrecision(3)) }
+      const ticks = [...chart([line], options).querySelectorAll('.tick')]
+      return ticks.map((tick) => [tick.textContent, Number(tick.getAttribute('y'))])
+    }"""
+    for case, ticks in zip(cases, call_module(page, "chart", function, cases), strict=True):
+        values = [parse_label(label) for label, _ in ticks]
+        assert len(values) >= 2, case
+        assert values == sorted(set(values)), case
+        if not case[2]:
+            slopes = [(b - a) / (ticks[n][1] - ticks[n + 1][1]) for n, (a, b) in enumerate(pairwise(values))]
+            assert max(slopes) == pytest.approx(min(slopes), rel=1e-3, abs=0), case
+
+
+@long
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "Asia/Kolkata"])
+def test_time_and_step_labels_are_distinct_at_any_range(page: Page, zone: str) -> None:
+    rng = random.Random(2)
+    end_of_summer_time_ms = 1_761_440_400_000
+    cases = []
+    for _ in range(500):
+        span = 10 ** rng.uniform(0, 11.5)
+        start = end_of_summer_time_ms - span * rng.random()
+        cases.append((start, start + span, rng.uniform(2, 12)))
+    function = """(axes, range) => [axes.TIME_AXIS, axes.STEP_AXIS, axes.machineHoursAxis('h')]
+      .map((axis) => axis.ticks(...range).map(([, label]) => label))"""
+    page.browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": zone})
+    try:
+        results = call_module(page, "axes", function, cases)
+    finally:
+        page.browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
+    for case, axes in zip(cases, results, strict=True):
+        assert all(len(set(labels)) == len(labels) for labels in axes), (case, axes)
+    assert all(any(labels) for labels in zip(*results, strict=True))
+
+
+@long
+def test_an_open_interval_reaches_the_edge_without_stretching_the_axis(page: Page) -> None:
+    function = """({ chart }, isOpen) => {
+      const points = [{ x: 0, y: 20, low: 10, high: isOpen ? Infinity : 30 }, { x: 1, y: 20, low: 10, high: 30 }]
+      const drawn = chart([{ points }], { from: 0, to: 1, width: 600 })
+      return [drawn.textContent, drawn.querySelectorAll('.open-end').length, /NaN|Infinity/.test(drawn.innerHTML)]
+    }"""
+    (closed_labels, *closed), (open_labels, *opened) = call_module(page, "chart", function, [False, True])
+    assert (open_labels, closed, opened) == (closed_labels, [0, False], [1, False])
+
+
+@long
+def test_a_validation_loss_is_paired_with_its_training_loss(page: Page) -> None:
+    pairs = [
+        ["policy_loss", "validation_policy_loss"],
+        ["loss", "val_loss"],
+        ["train/loss", "eval/loss"],
+        ["Loss/train", "Loss/test"],
+    ]
+    unrelated = ["value_loss", "val_accuracy", "loss"]
+    function = "({ pairMetrics }, names) => pairMetrics(names).map((pair) => [pair.training, pair.validation ?? ''])"
+    *paired, unpaired = call_module(page, "losses", function, [*pairs, unrelated])
+    assert paired == [[pair] for pair in pairs]
+    assert sorted(unpaired) == [[name, ""] for name in sorted(unrelated)]
+
+
+@long
+def test_every_job_of_the_pipeline_has_a_name_without_digests(page: Page) -> None:
+    fleet = Fleet(slots=8)
+    for _ in range(60):
+        fleet.run_round()
+    jobs = list(fleet.state.jobs.values())
+    function = "({ describeJob }, job) => describeJob(job)"
+    *names, own_name = call_module(page, "job_names", function, [*(job.job for job in jobs), "my-run.v2.1"])
+    assert [job.job for job, name in zip(jobs, names, strict=True) if name["config"] != job.config] == []
+    assert not [name for name in names if re.search("[0-9a-f]{8}", name["name"])]
+    assert own_name == {"name": "my-run.v2", "config": ""}

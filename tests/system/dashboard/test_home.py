@@ -1,0 +1,152 @@
+"""Tests of the home page: the headline, and the pipeline of each config."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import httpx
+import pytest
+
+from ringrift_cluster.api.app import create_app
+from statemachine.commands.peers import DrainPeer
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.fleet import Fleet
+from tests.support.growth import ATTEMPT, KEY, GrowingFleet
+from tests.support.http_server import serve_app
+from tests.support.pipelines import fail_job, fail_training_permanently, report_steps, run_until_job
+from tests.support.state_machine import change_setting
+from tests.system.dashboard.page import DIALOG, Page
+from tests.system.dashboard.test_operations import AXE, FIND_VIOLATIONS
+
+pytestmark = pytest.mark.long("test-dashboard")
+
+CONFIG = "connect4_2p"
+CARD = f'.config-card[data-config="{CONFIG}"]'
+NODE = "node-0"
+MARKUP = "<b>KeyError</b>"
+
+
+@pytest.fixture
+def fleet(request: pytest.FixtureRequest) -> Fleet:
+    """Provide the cluster that the test's parameter builds. By default, a config has been promoted once."""
+    if hasattr(request, "param"):
+        simulation: Fleet = request.param()
+        return simulation
+    simulation = Fleet(peers=1, slots=8)
+    while CONFIG not in simulation.state.totals or simulation.state.totals[CONFIG].promotions < 2:
+        simulation.run_round()
+    return simulation
+
+
+@pytest.fixture
+def url(page: Page, fleet: Fleet, tmp_path: Path) -> Iterator[str]:
+    voter = FakeVoter(NODE, tmp_path)
+    voter.adopt(fleet.machine)
+    voter.reported_status = replace(voter.reported_status, voters=(NODE,), voters_heard=(NODE,))
+    with serve_app(create_app(build_services(voter, {NODE: "http://127.0.0.1:1"}))) as url:
+        yield url
+        page.open("about:blank")
+
+
+def wait_for_stage(page: Page, stage: str, state: str) -> str:
+    return page.refresh_until(state, f"{CARD} [data-stage={stage}]")
+
+
+def read_tone(page: Page) -> str:
+    return str(page.run_script("return document.querySelector('#headline').dataset.tone"))
+
+
+def find_violations(page: Page) -> list[str]:
+    page.run_script(AXE.read_text())
+    return list(page.browser.execute_async_script(FIND_VIOLATIONS))
+
+
+def test_the_headline_follows_training_from_progress_to_failure(page: Page, url: str, fleet: Fleet) -> None:
+    job = run_until_job(fleet, f"training-{CONFIG}-")
+    report_steps(fleet, job, 30, 120)
+    page.open(url)
+    wait_for_stage(page, "training", "running")
+    assert page.run_script(f"return document.querySelector('{CARD} [data-stage=training] progress').position") == 0.25
+    assert page.count(f"{CARD} .chart .series") == page.count(f"{CARD} .recent-game") == 1
+    assert read_tone(page) == ""
+
+    fail_job(fleet, job, MARKUP)
+    assert MARKUP in wait_for_stage(page, "training", "retrying")
+    assert (read_tone(page), page.count("#needs")) == ("warning", 0)
+    assert CONFIG in page.text("h1")
+
+    fail_training_permanently(fleet, CONFIG, MARKUP)
+    wait_for_stage(page, "training", "failing")
+    (row,) = httpx.get(f"{url}/overview?config={CONFIG}").json()["configs"]
+    assert row["activity"] in page.text(CARD), "the words of `status`"
+    assert (read_tone(page), page.count("main b")) == ("bad", 0)
+    assert CONFIG in page.text("h1")
+    assert CONFIG in page.wait_for("#needs strong")
+    assert find_violations(page) == []
+    page.follow_link("#job/", f"{CARD} [data-stage=training]")
+    page.wait_for_text(MARKUP, "#job .error")
+
+
+def test_blocked_work_is_in_the_headline_with_its_reason_on_the_card(page: Page, url: str, fleet: Fleet) -> None:
+    fleet.apply(DrainPeer(peer=NODE, drain=True, reason="new cables"))
+    fleet.run_policies()
+    page.open(url)
+    page.wait_for_text("new cables", f"{CARD} .stage:has([data-state=blocked])")
+    assert read_tone(page) == "warning"
+    assert "blocked" in page.text("h1")
+
+
+@pytest.mark.parametrize("path", ["overview", "status"])
+def test_outdated_data_is_not_reported_as_progress(page: Page, url: str, path: str) -> None:
+    page.open(url)
+    progress = page.wait_for("#headline h1")
+    page.run_script(
+        "const real = fetch, failing = arguments[0]; window.fetch = async (path, options) => "
+        "(path.startsWith(failing) ? Response.json({ detail: 'overloaded' }, { status: 503 }) : real(path, options))",
+        path,
+    )
+    page.refresh_until("overloaded", "body")
+    assert progress not in page.text("#headline")
+    assert (read_tone(page), page.count(f"{CARD} .stage")) == ("warning", 3)
+
+
+def test_a_config_is_paused_and_resumed_without_a_reason(page: Page, url: str, fleet: Fleet) -> None:
+    page.open(url)
+    page.follow_link("#pause-config/", CARD)
+    page.click(f"{DIALOG} form button")
+    page.wait_for(f"{CARD} h2 [data-state=paused]")
+    assert fleet.state.paused_configs == {CONFIG}
+    assert CONFIG in page.text("#headline p")
+    page.wait_for(f"{DIALOG} form:not(:has(input))")
+    page.click(f"{DIALOG} form button")
+    page.wait_for(f"{CARD} h2 .badge:not([data-state=paused])")
+    assert not fleet.state.paused_configs
+
+
+def test_among_thirty_configs_the_failing_one_comes_first(page: Page, url: str, fleet: Fleet) -> None:
+    fail_training_permanently(fleet, CONFIG, "no lr")
+    config = fleet.state.configs()[CONFIG]
+    fleet.apply(*(change_setting(f"config/a{number}", config) for number in range(30 - len(fleet.state.configs()))))
+    page.open(url)
+    page.wait_for(f"#needs + {CARD}")
+    assert page.count(".config-card, #other-configs tbody tr") == 30
+    assert page.count("[data-stage] .badge, #other-configs .badge") == 90
+    assert find_violations(page) == []
+
+
+@pytest.mark.parametrize("fleet", [GrowingFleet], indirect=True)
+def test_a_growth_attempt_is_listed_on_the_card_of_its_config(page: Page, url: str, fleet: GrowingFleet) -> None:
+    fleet.run_until_attempt()
+    page.open(url)
+    page.wait_for(f'.config-card[data-config="{KEY}"] li[data-config="{ATTEMPT}"] .badge')
+    assert page.count(".config-card") == 1
+
+
+@pytest.mark.parametrize("fleet", [lambda: Fleet(peers=1, profile=None)], indirect=True)
+def test_a_cluster_without_a_config_explains_how_to_create_one(page: Page, url: str) -> None:
+    page.open(url)
+    page.wait_for_text("ringrift-node init", "#welcome")
+    assert find_violations(page) == []
+    assert page.console_messages() == []
