@@ -103,7 +103,8 @@ def _is_node_excluded_from_test(state: State, node: str, test_name: str) -> bool
 def has_active_external_worker(state: State, work_type: str, config: str) -> bool:
     """Return whether an external worker that claims this work type and config is recently active or running a job."""
     since = state.now_ms - WORKER_ACTIVE_MS
-    for worker, (claimed_at_ms, claim) in state.latest_claims.items():
+    # The API calls this function on its own thread, while the consensus thread records claims.
+    for worker, (claimed_at_ms, claim) in state.latest_claims.copy().items():
         accepts_work_type = not claim.work_types or work_type in claim.work_types
         accepts_config = not claim.configs or config in claim.configs
         is_active = claimed_at_ms >= since or worker in state.index.live_jobs

@@ -168,6 +168,18 @@ def test_items_are_taken_by_workers_while_one_has_asked_for_them_lately():
     assert not has_active_external_worker(cluster.state, "export", "hex8_2p")
 
 
+def test_a_claim_during_the_search_for_active_workers_does_not_fail_the_search():
+    cluster = given(claim_work("c1", "first"), claim_work("c2", "second")).advance_time(WORKER_ACTIVE_MS + 1)
+
+    class JobsThatChangeDuringLookups(dict):
+        def __contains__(self, worker):
+            cluster.apply_steps(claim_work(f"claim-{worker}", f"after-{worker}"))
+            return False
+
+    cluster.state.index.live_jobs = JobsThatChangeDuringLookups()
+    assert not has_active_external_worker(cluster.state, "export", "hex8_2p")
+
+
 def test_the_workers_that_asked_last_are_remembered():
     cluster = given(*(claim_work(f"c{n}", f"worker-{n}") for n in range(MAX_TRACKED_WORKERS + 1)))
     assert len(cluster.state.latest_claims) == MAX_TRACKED_WORKERS
