@@ -63,6 +63,10 @@ class ConsensusThread:
         self._woken = False
         self._ended = False
         self._stopping = False
+        self._is_turn_requested = False
+        #: Completes when the voter stops or fails. None until the voter has started.
+        self._turns_ended: asyncio.Future[None] | None = None
+        self._disk_checked_at = -DISK_CHECK_INTERVAL_S
         #: The low-disk message with which this voter rejects commands as leader. Empty if there is enough free space.
         self.low_disk = ""
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -75,19 +79,29 @@ class ConsensusThread:
 
     # Methods that any thread may call
 
-    def enqueue_call(self, call: Call) -> None:
-        """Run `call` in the next turn. Raises Halted if the voter has stopped."""
+    def enqueue_call(self, call: Call, caller_loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """Run `call` in the next turn. Raises Halted if the voter has stopped.
+
+        If the caller passes its event loop, this thread is woken after that loop's current iteration. The requests of
+        one iteration then share one turn, one log entry and one disk sync.
+        """
         with self._lock:
             if not self._ended:
                 self._calls.append(call)
                 if self._woken:
                     return
                 self._woken = True
-                loop = self._loop
-                if loop is not None:
-                    loop.call_soon_threadsafe(self._wake.set)
+                if caller_loop is not None:
+                    caller_loop.call_soon(self._wake_for_queued_calls)
+                elif self._loop is not None:
+                    self._loop.call_soon_threadsafe(self._run_turn)
                 return
         raise Halted(self.voter.halted or "this voter has stopped")
+
+    def _wake_for_queued_calls(self) -> None:
+        with self._lock:
+            if self._calls and not self._ended and self._loop is not None:
+                self._loop.call_soon_threadsafe(self._run_turn)
 
     @property
     def is_overloaded(self) -> bool:
@@ -125,7 +139,6 @@ class ConsensusThread:
 
     async def _run_voter_lifecycle(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._wake = asyncio.Event()
         opening = asyncio.ensure_future(self._start_voter())
         await asyncio.wait({opening})
         failure = opening.exception()
@@ -183,27 +196,47 @@ class ConsensusThread:
 
     async def _run_consensus_loop(self) -> None:
         loop = asyncio.get_running_loop()
+        self._turns_ended = loop.create_future()
         self._quorum_log = QuorumOutageLogger(time.monotonic())
         self._tick_due_at = loop.time()
         self._fsync_s = self.voter.counters.fsync_s
         self._on_tick_timer()
-        disk_checked_at = 0.0
-        while not self._stopping:
-            await self._wake.wait()
-            self._wake.clear()
+        await self._turns_ended
+
+    def _request_turn(self) -> None:
+        """Run a turn after the event loop's current iteration, in which further input can arrive."""
+        if not self._is_turn_requested:
+            self._is_turn_requested = True
+            asyncio.get_running_loop().call_soon(self._run_turn)
+
+    def _run_turn(self) -> None:
+        """Run one turn. This is a callback, because waking a task would cost another iteration of the event loop."""
+        self._is_turn_requested = False
+        turns_ended = self._turns_ended
+        if turns_ended is None or turns_ended.done():
+            return
+        try:
             self._run_one_iteration()
-            while self.voter.has_unwritten_changes or self.voter.has_unapplied_entries:
-                # Yield to the event loop, so that sockets are still read while the voter catches up.
-                await asyncio.sleep(0)
-                self._run_one_iteration()
-            if self._transport.failure is not None:
-                raise self._transport.failure
-            task = self.voter.pop_background_task()
-            if task is not None:
-                self._start_background_task(task)
-            if loop.time() - disk_checked_at > DISK_CHECK_INTERVAL_S:
-                disk_checked_at = loop.time()
-                self._reject_commands_while_disk_is_low()
+            if self.voter.has_unwritten_changes or self.voter.has_unapplied_entries:
+                # Return to the event loop, so that sockets are still read while the voter catches up.
+                self._request_turn()
+                return
+            self._run_maintenance()
+        except BaseException as failure:  # noqa: BLE001 - every failure halts the voter, which reports it
+            turns_ended.set_exception(failure)
+            return
+        if self._stopping:
+            turns_ended.set_result(None)
+
+    def _run_maintenance(self) -> None:
+        if self._transport.failure is not None:
+            raise self._transport.failure
+        task = self.voter.pop_background_task()
+        if task is not None:
+            self._start_background_task(task)
+        if time.monotonic() - self._disk_checked_at > DISK_CHECK_INTERVAL_S:
+            self._disk_checked_at = time.monotonic()
+            self._reject_commands_while_disk_is_low()
 
     def _on_tick_timer(self) -> None:
         loop = asyncio.get_running_loop()
@@ -211,7 +244,7 @@ class ConsensusThread:
         delay_s = loop.time() - self._tick_due_at - (counters.fsync_s - self._fsync_s)
         counters.stall_max_s = max(counters.stall_max_s, delay_s)
         self._fsync_s = counters.fsync_s
-        self._wake.set()
+        self._request_turn()
         self._tick_due_at = loop.time() + TICK_S
         self._tick_handle = loop.call_at(self._tick_due_at, self._on_tick_timer)
 
@@ -274,7 +307,7 @@ class ConsensusThread:
                 self._transport.failure = self._transport.failure or failure
             else:
                 self._calls.append(task.finish)
-            self._wake.set()
+            self._request_turn()
 
         running.add_done_callback(done)
 
@@ -338,7 +371,7 @@ class ConsensusThread:
     def stop(self) -> None:
         """Stop after the current turn. This method must be invoked through `enqueue_call`."""
         self._stopping = True
-        self._wake.set()
+        self._request_turn()
 
     # Transport callbacks (see transport.TransportCallbacks)
 
@@ -354,20 +387,20 @@ class ConsensusThread:
     async def wait_until_durable(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._durable_waiters.append(waiter)
-        self._wake.set()
+        self._request_turn()
         await waiter
 
     def on_peer_connected(self, peer: str) -> None:
         self.voter.on_peer_connected(peer)
-        self._wake.set()
+        self._request_turn()
 
     def on_peer_disconnected(self, peer: str) -> None:
         self.voter.on_peer_disconnected(peer)
-        self._wake.set()
+        self._request_turn()
 
     def deliver_message(self, peer: str, message: RaftMessage) -> None:
         self.voter.deliver_message(peer, message)
-        self._wake.set()
+        self._request_turn()
 
 
 class _LateBoundTransportProxy:

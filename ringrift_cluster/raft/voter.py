@@ -58,7 +58,12 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
-from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, build_pysyncobj_settings
+from ringrift_cluster.raft.pysyncobj_adapter import (
+    COMMIT_BROADCAST_DELAY_S,
+    LEADER,
+    VoterSyncObj,
+    build_pysyncobj_settings,
+)
 from ringrift_cluster.raft.reads import PendingReads
 from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, start_snapshot_if_due
 from ringrift_cluster.raft.voter_list import (
@@ -77,8 +82,6 @@ from statemachine.types import VoterInfo
 _UP, _DOWN = "up", "down"
 #: Interval between scans for expired proposals.
 EXPIRY_INTERVAL_S = 0.05
-#: Maximum time for which an idle leader skips its timers. The timers run every 20 ms in any case.
-IDLE_S = 0.02
 #: Timeout for a leadership transfer that another voter requested or that a full disk triggered.
 TRANSFER_TIMEOUT_S = 5.0
 #: Interval between leadership transfer attempts by a leader with a full disk. The other disks may be full too.
@@ -244,7 +247,7 @@ class Voter:
             peer, message = self._inbox.popleft()
             self._handle_inbox_message(peer, message)
         committed = has_messages and self.raft.role == LEADER and not self.journal.has_unwritten_changes
-        if committed and not self._is_idle_leader(now):
+        if committed:
             self.commit()
         self.reads.propose_read_barrier(now)
         if self.membership.is_admitted:
@@ -253,16 +256,22 @@ class Voter:
         return committed
 
     def _is_idle_leader(self, now: float) -> bool:
-        """Return whether a leader that received only acknowledgements has nothing to do before its next timer.
+        """Return whether this voter is a leader that has nothing to commit, apply or send before its next timer.
 
-        Each command gets one more acknowledgement than is needed to commit it. These extra acknowledgements do not
-        require a pysyncobj tick.
+        A command takes three turns, but only the first acknowledgement commits it. The turn that appends the command
+        and the turn with the extra acknowledgement do not require a pysyncobj tick.
         """
         raft = self.raft
+        if raft.role != LEADER or now - self._committed_at >= COMMIT_BROADCAST_DELAY_S:
+            return False
+        # A leader without other voters commits its entries by itself.
+        acknowledged = max(raft.match_index.values()) if self.membership.other_voters else self.journal.last_index
         return (
-            raft.applied == raft.commit == self.journal.last_index
-            and now - self._committed_at < IDLE_S
-            and not (self.reads.has_waiting_reads or self.proposals.has_unsent_results or self.proposals.is_paused)
+            acknowledged <= raft.commit == raft.applied
+            and self.status.role == "leader"
+            and not (
+                self.replication.deferred_messages or self.proposals.has_unsent_results or self.proposals.is_paused
+            )
             and self.changes.running is None
         )
 
@@ -295,7 +304,11 @@ class Voter:
 
         Call this only when everything appended is durable. Any exception must stop the voter.
         """
-        now = self._committed_at = self.clock()
+        now = self.clock()
+        if self._is_idle_leader(now):
+            self._run_ready_reads(now)
+            return
+        self._committed_at = now
         raft, proposals = self.raft, self.proposals
         pysyncobj_guard.send_deferred_messages(self)
         self.journal.committed = max(raft.commit, raft.applied)
@@ -308,8 +321,7 @@ class Voter:
         apply_committed_configuration(self)
         proposals.requeue_overwritten_entries(raft.applied)
         leadership_transfer.advance_leadership_transfer(self, now)
-        if self.reads.has_waiting_reads:
-            self.reads.run_ready_reads(self.machine, raft.applied, status.seconds_since_leader_contact(self, now), now)
+        self._run_ready_reads(now)
         if now - self._expired_at >= EXPIRY_INTERVAL_S:
             self._expired_at = now
             proposals.fail_expired_proposals(now)
@@ -321,6 +333,11 @@ class Voter:
         if self._notified_index != raft.applied:
             self._notified_index = raft.applied
             self.buffer.notify_subscribers()
+
+    def _run_ready_reads(self, now: float) -> None:
+        if self.reads.has_waiting_reads:
+            contact_age_s = status.seconds_since_leader_contact(self, now)
+            self.reads.run_ready_reads(self.machine, self.raft.applied, contact_age_s, now)
 
     def _handle_inbox_message(self, peer: str, message: Message | str) -> None:
         if message == _UP:

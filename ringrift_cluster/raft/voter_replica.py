@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import leadership_transfer, membership_change, snapshots
@@ -42,6 +42,10 @@ from statemachine.types import VoterInfo
 
 T = TypeVar("T")
 A = TypeVar("A")
+
+
+class _QueryFailure(NamedTuple):
+    error: Exception
 
 
 class RaftReplica:
@@ -79,8 +83,9 @@ class RaftReplica:
         If that value is a ReplicaError, raise it. Raises Halted if the voter has stopped.
         """
         thread = self._thread
-        future: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
-        thread.enqueue_call(partial(operation, partial(thread.defer_future_result, future)))
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[A | ReplicaError] = loop.create_future()
+        thread.enqueue_call(partial(operation, partial(thread.defer_future_result, future)), loop)
         result = await future
         if isinstance(result, ReplicaError):
             # Raise a copy, because several callers may share the same exception object.
@@ -99,31 +104,25 @@ class RaftReplica:
 
         Raises Stale, NoLeader, Busy or Halted.
         """
-        loop = asyncio.get_running_loop()
-        value: asyncio.Future[T] = loop.create_future()
-        query_tasks: set[asyncio.Task[T]] = set()
 
-        def on_query_done(task: asyncio.Task[T]) -> None:
-            query_tasks.discard(task)
-            loop.call_soon_threadsafe(_copy_task_result_to_future, value, task)
-
-        def start_query(
-            done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError
+        def run_query(
+            done: Callable[[ReadResult[T] | _QueryFailure | ReplicaError], None], machine: StateMachine | ReplicaError
         ) -> None:
-            if isinstance(machine_or_error, ReplicaError):
-                done(machine_or_error)
+            if isinstance(machine, ReplicaError):
+                done(machine)
                 return
-            # Run the query in a task, so that its exceptions cannot stop the consensus thread.
-            task = asyncio.get_running_loop().create_task(_run_query(query, machine_or_error.state))
-            query_tasks.add(task)
-            task.add_done_callback(on_query_done)
-            done(self._voter.raft.applied)
+            try:
+                done(ReadResult(query(machine.state), self._voter.raft.applied))
+            except Exception as error:  # noqa: BLE001 - the caller raises it, so that the consensus thread continues
+                done(_QueryFailure(error))
 
         reads = self._voter.reads
-        index: int = await self._run_on_consensus_thread(
-            lambda done: reads.submit(consistency, at_least, wait_s, partial(start_query, done))
+        result: ReadResult[T] | _QueryFailure = await self._run_on_consensus_thread(
+            lambda done: reads.submit(consistency, at_least, wait_s, partial(run_query, done))
         )
-        return ReadResult(await value, index)
+        if isinstance(result, _QueryFailure):
+            raise result.error
+        return result
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted.
@@ -270,18 +269,3 @@ class RaftReplica:
         The file is retained for at least one minute after it was last requested. Raises Halted or Stale.
         """
         return await self._run_on_consensus_thread(partial(snapshots.request_snapshot, self._voter, max_behind))
-
-
-async def _run_query(query: Callable[[State], T], state: State) -> T:
-    return query(state)
-
-
-def _copy_task_result_to_future(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
-    """Copy the result or exception of a consensus thread task to a future on the current event loop."""
-    if value.done():
-        return
-    failure = task.exception()
-    if failure is None:
-        value.set_result(task.result())
-    else:
-        value.set_exception(failure)

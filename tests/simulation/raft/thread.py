@@ -25,7 +25,7 @@ class VirtualThread:
         self.voter = voter
         self.config = config
 
-    def enqueue_call(self, call: Call) -> None:
+    def enqueue_call(self, call: Call, caller_loop: object = None) -> None:
         if self._machine.life != self._life:
             raise Halted("this voter has stopped")
         self._machine.call(lambda node: call())
