@@ -161,12 +161,10 @@ class ApiApplication:
         services = self._services
         started_s = services.monotonic_s()
         call = RequestContext(services, scope, receive)
-        status = 0
 
         async def send_with_cluster_headers(message: Message) -> None:
-            nonlocal status
             if message["type"] == "http.response.start":
-                status = message["status"]
+                call.sent_status = message["status"]
                 message["headers"] = [*message["headers"], *build_cluster_response_headers(call, message["headers"])]
             await send(message)
 
@@ -175,14 +173,14 @@ class ApiApplication:
             route = scope["route"] = self._match_route(scope)
             await route.serve_request(call, send_with_cluster_headers)
         except ClientDisconnected:
-            status = 499
+            call.sent_status = 499
         except StreamInterrupted as broken:
             # Returning without finishing the response closes the connection.
-            status = 502
+            call.sent_status = 502
             log.info("event=answer_broke_off path=%s reason=%s", scope["path"], broken)
         except Exception as error:
             # Every exception gets an error response. Unexpected exceptions are also re-raised, so that they are logged.
-            if status:
+            if call.sent_status:
                 raise  # The response headers have already been sent.
             problem = exception_to_problem(error, call)
             await build_problem_response(problem, services, scope["path"])(scope, receive, send_with_cluster_headers)
@@ -191,7 +189,7 @@ class ApiApplication:
         finally:
             if route is not None and route.include_in_schema:
                 self._get_route_metrics(format_route_name(scope)).record_request(
-                    status or 500, services.monotonic_s() - started_s
+                    call.sent_status or 500, services.monotonic_s() - started_s
                 )
 
     def _match_route(self, scope: Scope) -> ApiRoute:

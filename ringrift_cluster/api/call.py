@@ -15,7 +15,18 @@ from statemachine.types import Scope
 class RequestContext:
     """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
 
-    __slots__ = ("caller", "close_connection", "headers", "index", "needs", "receive", "scope", "services", "status")
+    __slots__ = (
+        "caller",
+        "close_connection",
+        "headers",
+        "index",
+        "needs",
+        "receive",
+        "scope",
+        "sent_status",
+        "services",
+        "status",
+    )
 
     def __init__(self, services: Services, scope: MutableMapping[str, Any], receive: Any) -> None:
         self.services = services
@@ -26,6 +37,8 @@ class RequestContext:
         self.index: int | None = None
         #: The response status. 0 means the status that the route declares.
         self.status = 0
+        #: The status that was sent, or 0 until the response headers have been sent.
+        self.sent_status = 0
         #: Whether to close the connection after the response, because much of the request body may be unread.
         self.close_connection = False
         #: The identity of the request's token.

@@ -6,10 +6,10 @@ objects.
 
 from __future__ import annotations
 
+import secrets
 import time
-import uuid
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -228,7 +228,7 @@ class Services:
     authorizer: Authorizer | None = field(default=None, init=False)
     monotonic_s: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
-    new_id: Callable[[], str] = lambda: uuid.uuid4().hex
+    new_id: Callable[[], str] = field(default_factory=lambda: _generate_random_ids().__next__)
 
     def __post_init__(self) -> None:
         if self.token or self.guarded:
@@ -242,3 +242,11 @@ class Services:
     def get_voter_http_address(self, node: str) -> str | None:
         """Return a voter's HTTP address from the cluster state, falling back to this node's configuration."""
         return voter_urls_from_state(self.replica.live_state()).get(node) or self.voters.get(node)
+
+
+def _generate_random_ids() -> Iterator[str]:
+    """Yield IDs of 128 random bits, drawn in bulk because each system call hands the GIL to another thread."""
+    while True:
+        digits = secrets.token_hex(16 * 256)
+        for start in range(0, len(digits), 32):
+            yield digits[start : start + 32]

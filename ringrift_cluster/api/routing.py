@@ -36,9 +36,11 @@ from starlette.types import Send
 from ringrift_cluster.api import compression
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import STREAM, find_unsupported_dependencies, reserve_stream_slot
+from ringrift_cluster.api.errors import Header, build_cluster_response_headers
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
+from ringrift_cluster.connections.limits import RESPONSE_WRITER, LimitedHttpConnection
 from ringrift_cluster.protocol import decoding
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
@@ -242,8 +244,20 @@ class ApiRoute(APIRoute):
             await response(scope, call.receive, send)
             return
         headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]
-        await send({"type": "http.response.start", "status": status, "headers": headers})
-        await send({"type": "http.response.body", "body": body})
+        if not _try_send_directly(call, status, headers, body):
+            await send({"type": "http.response.start", "status": status, "headers": headers})
+            await send({"type": "http.response.body", "body": body})
+
+
+def _try_send_directly(call: RequestContext, status: int, headers: list[Header], body: bytes) -> bool:
+    """Send a small response without ASGI messages, which are costly. Return False if that is impossible."""
+    connection: LimitedHttpConnection | None = call.scope.get("extensions", {}).get(RESPONSE_WRITER)
+    if connection is None or call.close_connection:
+        return False
+    if not connection.try_send_response(call.scope, status, headers + build_cluster_response_headers(call, ()), body):
+        return False
+    call.sent_status = status
+    return True
 
 
 async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:

@@ -20,6 +20,7 @@ import httptools
 import msgspec
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
+from ringrift_cluster.connections.coalesced_writes import WriteCoalescingTransport
 from ringrift_cluster.connections.cross_site import Headers
 from ringrift_cluster.protocol import problems
 from ringrift_cluster.protocol.problems import Problem
@@ -27,55 +28,9 @@ from statemachine.errors import Code
 
 #: ASGI scope extension key for the connection, which lets a handler write the response body without ASGI messages.
 BODY_WRITER = "ringrift.writer"
-#: Buffered writes are flushed immediately when they reach this size.
-FLUSH_THRESHOLD_BYTES = 16 * 1024
-
-
-class WriteCoalescingTransport:
-    """An asyncio transport that buffers small writes until the end of the current event loop iteration.
-
-    uvicorn writes the headers and the body of a response separately. Without buffering, that costs two system calls,
-    two packets and two client wakeups.
-    """
-
-    def __init__(self, transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> None:
-        self._transport = transport
-        self._loop = loop
-        self._parts: list[bytes] = []
-        self._bytes = 0
-
-    def write(self, data: bytes) -> None:
-        if not self._parts:
-            self._loop.call_soon(self._flush_buffered_writes)
-        self._parts.append(data)
-        self._bytes += len(data)
-        if self._bytes >= FLUSH_THRESHOLD_BYTES:
-            self._flush_buffered_writes()
-
-    def _flush_buffered_writes(self) -> None:
-        parts, self._parts, self._bytes = self._parts, [], 0
-        if parts:
-            self._transport.write(b"".join(parts))
-
-    def write_eof(self) -> None:
-        self._flush_buffered_writes()
-        self._transport.write_eof()
-
-    def close(self) -> None:
-        self._flush_buffered_writes()
-        self._transport.close()
-
-    def abort(self) -> None:
-        self._parts.clear()
-        self._transport.abort()
-
-    def get_write_buffer_size(self) -> int:
-        return self._transport.get_write_buffer_size() + self._bytes
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)
-
-
+#: ASGI scope extension key for the connection, which lets a handler send a small response without ASGI messages.
+RESPONSE_WRITER = "ringrift.response"
+_STATUS_LINES = {int(status): b"HTTP/1.1 %d %b\r\n" % (status, status.phrase.encode()) for status in http.HTTPStatus}
 SWEEP_INTERVAL_S = 1.0
 #: How long a rejected client may keep sending, so that it can read the error before the connection is reset.
 LINGER_S = 2.0
@@ -287,7 +242,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
-        self.scope["extensions"] = cast(Any, {BODY_WRITER: self})
+        self.scope["extensions"] = cast(Any, {BODY_WRITER: self, RESPONSE_WRITER: self})
         self._head_since = self.tracker.clock()
         self._head_bytes = self._unparsed_bytes = 0
 
@@ -345,7 +300,11 @@ class LimitedHttpConnection(HttpToolsProtocol):
         unread_body = self.cycle.more_body and self.cycle.response_complete
         self._since = self.tracker.clock()
         self.tracker.idle[self] = None
-        super().on_response_complete()
+        if self.pipeline:
+            super().on_response_complete()
+        elif not self.transport.is_closing():
+            # uvicorn would also start its keep-alive timer, which is costly and has no effect here.
+            self.flow.resume_reading()
         if unread_body and self.expect_100_continue and not self._body_bytes:
             # The client never received 100 Continue, so its next bytes could be either the body or a new request.
             self._close_after_draining_input()
@@ -355,6 +314,24 @@ class LimitedHttpConnection(HttpToolsProtocol):
             and not self.transport.is_closing()
         ):
             self.reject_request(self._pending_rejection)
+
+    def try_send_response(self, scope: object, status: int, headers: Headers, body: bytes) -> bool:
+        """Send a complete response in one write. The headers must be valid and include the length of the body.
+
+        Return False, without sending anything, if the request needs uvicorn's general handling.
+        """
+        cycle = self.cycle
+        is_ordinary = cycle.scope is scope and cycle.keep_alive and cycle.scope["method"] != "HEAD"
+        if not is_ordinary or cycle.disconnected or cycle.response_started or self.flow.write_paused:
+            return False
+        header_lines = b"".join([b"%b: %b\r\n" % header for header in (*cycle.default_headers, *headers)])
+        transport = cast(WriteCoalescingTransport, self.transport)
+        transport.write_now(b"%b%b\r\n%b" % (_STATUS_LINES[status], header_lines, body))
+        cycle.response_started = cycle.response_complete = True
+        cycle.waiting_for_100_continue = False
+        cycle.message_event.set()
+        self.on_response_complete()
+        return True
 
     # Direct writes for the replication stream, used after the response headers have been sent
 

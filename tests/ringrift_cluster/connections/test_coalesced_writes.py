@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.connections.limits import FLUSH_THRESHOLD_BYTES, WriteCoalescingTransport
+from ringrift_cluster.connections.coalesced_writes import FLUSH_THRESHOLD_BYTES, WriteCoalescingTransport
 
 
 class Wire:
