@@ -149,6 +149,8 @@ class State:
 
     def template(self, name: str) -> Template | None:
         """Return the setting template/`name`, or the template of a test or a command that has this name."""
+        if not name:
+            return None
         stored = self.index.pinned_templates.get(name) or self._keyed.get(f"template/{name}")
         return stored or self._derive_template_of_command(name)  # type: ignore[return-value]  # `cast` would double the cost
 

@@ -94,7 +94,7 @@ class WorkIndexes(DeadlineQueue):
     @property
     def total_live_jobs(self) -> int:
         """The total number of live jobs."""
-        return sum(group.live for _, _, group in self.groups())
+        return sum(map(len, self.live_jobs.values()))
 
     def count_live_jobs_by_type(self) -> dict[str, int]:
         """Return the number of live jobs of each work type."""

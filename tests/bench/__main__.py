@@ -5,7 +5,7 @@
 Default parts: etcd propose cluster postgres failover feed heartbeats
 
 Parts that run only when named, each with its own table: state_machine api_requests executor million transfers
-dashboard growth aged_state placing answers
+dashboard growth aged_state placing answers write_cost
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ ALONE = (
     "aged_state",
     "placing",
     "answers",
+    "write_cost",
 )
 
 
