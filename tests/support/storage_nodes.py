@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
@@ -178,6 +178,38 @@ async def serve_storage_nodes(root: Path) -> AsyncIterator[StorageSite]:
                 await http.aclose()
                 server.should_exit = True
                 await serving
+
+
+class InProcessNetwork(httpx.AsyncBaseTransport):
+    """Carries the requests between the nodes of a site without sockets, and records them."""
+
+    def __init__(self) -> None:
+        self.site: StorageSite | None = None
+        #: The method and the path of each request, including those to unreachable nodes.
+        self.requests: list[tuple[str, str]] = []
+        #: Called before each request. A response that it returns replaces the node's.
+        self.intercept: Callable[[httpx.Request], Awaitable[httpx.Response | None]] | None = None
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        assert self.site is not None
+        self.requests.append((request.method, request.url.path))
+        if request.url.host != "site":
+            raise httpx.ConnectError("the node is behind NAT")
+        response = await self.intercept(request) if self.intercept is not None else None
+        return response or await httpx.ASGITransport(self.site).handle_async_request(request)
+
+    def count_requests(self, method: str) -> int:
+        return sum(method == sent_method for sent_method, _ in self.requests)
+
+
+@asynccontextmanager
+async def connect_storage_nodes(root: Path) -> AsyncIterator[tuple[StorageSite, InProcessNetwork]]:
+    """Like `serve_storage_nodes`, but faster, because no server runs."""
+    network = InProcessNetwork()
+    with ThreadPoolExecutor(4) as pool:
+        async with httpx.AsyncClient(transport=network) as http:
+            network.site = StorageSite(root, "http://site", http, pool)
+            yield network.site, network
 
 
 @asynccontextmanager

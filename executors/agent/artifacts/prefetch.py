@@ -179,9 +179,9 @@ class GamePrefetcher:
         """Return the number of bytes that may be prefetched. Blocks."""
         blobs, projects, floor = self._store.blobs, self._store.projects, self._store.options.disk_floor
         usage = shutil.disk_usage(blobs.root)
-        # Stop at twice the minimum of free space, so that a prefetch is never the reason why a node refuses jobs.
+        # Keep a margin above the minimum of free space, so that a prefetch does not make the node refuse jobs.
         room_bytes = floor.compute_free_bytes_above_threshold(DiskSpace(usage.free, usage.total))
-        room_bytes -= floor.compute_min_free_bytes(usage.total)
+        room_bytes -= floor.compute_min_free_bytes(usage.total) // 4
         if not blobs.quota_bytes:
             return room_bytes
         used_bytes = blobs.used_bytes + (projects.size_bytes if projects is not None else 0)

@@ -1,4 +1,4 @@
-"""The storage service of each node: transfers, the replication plan, listings, eviction and orphans."""
+"""The storage service of each node: transfers, the replication plan, prefetching, listings, eviction and orphans."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.orphans import build_orphaned_states_report
+from executors.agent.artifacts.prefetch import QUOTA_FRACTION, list_games_to_prefetch
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
 from statemachine.commands import Command
@@ -20,6 +21,8 @@ from tests.simulation.cluster.world import World
 PLAN_ROWS = 40
 #: Minutes between two listings of a store, as `artifacts.manifest_age_ms`.
 LISTING_MINUTES = 5
+#: Minutes between two prefetches of games. A real node checks more often, which would only slow the simulation down.
+PREFETCH_MINUTES = 4
 
 
 class Storage:
@@ -62,6 +65,9 @@ class Storage:
         """Run the storage tasks that are due on the nodes that are connected to the cluster."""
         if self._world.is_due_every(minutes=2):
             self._replicate({machine.name: machine for machine in machines})
+        if self._world.is_due_every(PREFETCH_MINUTES):
+            for machine in machines:
+                self._prefetch(machine)
         for machine in machines:
             has_restarted = self._listed_incarnations.get(machine.name) != machine.incarnation
             if has_restarted or self._world.is_due_every(LISTING_MINUTES):
@@ -82,6 +88,14 @@ class Storage:
             offset = plan.next
             if not offset:
                 return
+
+    def _prefetch(self, machine: Machine) -> None:
+        digests, _ = list_games_to_prefetch(self._world.state, machine.name, {})
+        for digest in digests:
+            if machine.max_files and len(machine.disk.files) + 1 > machine.max_files * QUOTA_FRACTION:
+                return
+            if digest not in machine.disk.files and self.fetch(machine, digest):
+                self._world.event_counts["prefetch"] += 1
 
     def _list_store(self, machine: Machine) -> None:
         """Report missing files, delete this cluster's unlisted files, and set those of an earlier cluster aside."""

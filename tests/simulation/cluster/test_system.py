@@ -26,7 +26,7 @@ COVERAGE = {
     *("DeleteResource", "refused DeleteResource", "PurgeConfig"),
     *("torn checkpoint", "ReportResume", "DismissFailures"),
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
-    *("StartGrowth", "SwitchNetwork"),
+    *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
 }
 

@@ -37,6 +37,13 @@ def test_a_file_that_no_storage_node_has_is_copied_to_as_many_as_are_wanted():
     assert planned(cluster) == []
 
 
+def test_the_plan_for_some_files_is_their_part_of_the_whole_plan():
+    cluster = fleet("s1", "s2", "s3")
+    cluster.apply_steps(file(X, "w"), file(Y, "w", "model"))
+    plan = replication.plan_copies_of_files(cluster.state, [Z, Y])
+    assert (plan.copies, plan.next) == (replication.plan_copies(cluster.state).copies[1:], 0)
+
+
 def test_files_are_spread_over_the_storage_nodes_and_stay_where_they_are_when_another_comes():
     cluster = fleet("s1", "s2", "s3")
     cluster.apply_steps(*(file(digest_of(str(n)), "w") for n in range(60)))

@@ -1,0 +1,158 @@
+"""New games are fetched to the one node that will probably train on them, within its limits."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from executors.agent.artifacts.prefetch import list_configs_to_prefetch
+from executors.machine.disk_floor import FreeSpaceThreshold
+from statemachine.commands.artifacts import AddGames
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.peers import DrainPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.types import Needs
+from tests.support import state_machine as sm
+from tests.support.state_machine import CONFIG, TEMPLATE, StateMachineCluster
+from tests.support.storage_nodes import EAGER, InProcessNetwork, StorageNode, StorageSite, run_storage_maintenance
+from tests.support.waiting import wait_until_async
+
+OPTIONS = replace(EAGER, disk_floor=FreeSpaceThreshold(percent=100.0, free_bytes=4_000))
+STAGE = Stage(TEMPLATE)
+
+
+def define_config(needs: Needs, window_games: int = 100, **fields: Any) -> ChangeSetting:
+    training = Training(Stage(TEMPLATE, needs=needs), window_games=window_games)
+    return sm.change_setting(f"config/{CONFIG}", GameConfig(STAGE, Selfplay(STAGE), training, Gate(STAGE), **fields))
+
+
+def create_cluster(config: ChangeSetting) -> StateMachineCluster:
+    nodes = sm.join_node("a"), sm.join_node("b", gpus=1), sm.join_node("c")
+    return sm.given(
+        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), sm.define_template(), config, *nodes, *sm.play_games("g")
+    )
+
+
+def train_on(cluster: StateMachineCluster, node: str) -> str:
+    """Complete a training job on a node, and return the ID of its work item."""
+    work = f"train-{len(cluster.state.models)}"
+    cluster.apply_steps(
+        sm.add_work(work, "training", inputs=sm.build_game_inputs("g")),
+        sm.assign_work(work, node),
+        sm.complete_job(work, counts={}, outputs=(sm.model_file(work),)),
+    )
+    return work
+
+
+def list_prefetching_nodes(cluster: StateMachineCluster) -> list[str]:
+    return [name for name in "abc" if list_configs_to_prefetch(cluster.state, name)]
+
+
+@pytest.mark.parametrize(
+    ("needs", "enabled", "trainers", "expected"),
+    [
+        (Needs(gpus=1), True, "", ["b"]),
+        (Needs(gpus=1), False, "", []),
+        (Needs(gpus=1), True, "a", ["b"]),
+        (Needs(gpus=2), True, "", []),
+        (Needs(), True, "", []),
+        (Needs(), True, "ac", ["c"]),
+        (Needs(), True, "cccaac", ["a"]),
+    ],
+)
+def test_at_most_one_node_prefetches(needs: Needs, enabled: bool, trainers: str, expected: list[str]) -> None:
+    cluster = create_cluster(define_config(needs, enabled=enabled))
+    for node in trainers:
+        train_on(cluster, node)
+    assert list_prefetching_nodes(cluster) == expected
+
+
+def test_a_draining_node_stops_prefetching() -> None:
+    cluster = create_cluster(define_config(Needs()))
+    train_on(cluster, "a")
+    train_on(cluster, "c")
+    cluster.apply_steps(DrainPeer("c", True))
+    assert list_prefetching_nodes(cluster) == ["a"]
+
+
+def test_games_go_to_the_node_of_the_first_preprocessing_step() -> None:
+    cluster = create_cluster(define_config(Needs(), steps=(Step("shuffle", STAGE),)))
+    step = f"{train_on(cluster, 'c')}-shuffle"
+    assert list_prefetching_nodes(cluster) == []
+    cluster.apply_steps(*sm.run_work(sm.add_work(step, "shuffle"), counts={}))
+    assert list_prefetching_nodes(cluster) == ["a"]
+
+
+def add_games(node: StorageNode, count: int) -> list[str]:
+    """Store files of 100 bytes with one game each, and return their digests."""
+    digests = []
+    for _ in range(count):
+        digest = node.blobs.add(hashlib.shake_128(b"%d" % len(node.site.cluster.state.artifacts)).digest(100))
+        node.site.cluster.apply_commands(AddGames(digest, 100, CONFIG, node.name, 1))
+        digests.append(digest)
+    return digests
+
+
+def add_trainer(site: StorageSite, quota_bytes: int = 0, window_games: int = 100) -> StorageNode:
+    config = define_config(Needs(cpu_slots=0, peers=("trainer",)), window_games)
+    site.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), sm.define_template(), config)
+    return site.node("trainer", quota_bytes=quota_bytes, options=OPTIONS)
+
+
+async def test_the_window_and_new_games_are_fetched_as_they_appear(site: StorageSite) -> None:
+    trainer, worker, other = add_trainer(site, window_games=3), site.node("worker"), site.node("other")
+    digests = add_games(worker, 5)
+    async with run_storage_maintenance(trainer, other):
+        await wait_until_async(lambda: trainer.blobs.file_count == 3)
+        digests += add_games(worker, 1)
+        await wait_until_async(lambda: "trainer" in site.artifact_row(digests[-1]).holders)
+    assert (trainer.blobs.digests(), other.blobs.digests()) == (set(digests[2:]), set())
+
+
+async def test_a_prefetch_neither_evicts_nor_fetches_an_evicted_file_again(site: StorageSite) -> None:
+    trainer, worker = add_trainer(site, quota_bytes=1_000), site.node("worker")
+    cached = trainer.create_artifact(bytes(650), "data")
+    worker.create_artifact(bytes(650), "data")
+    digests = add_games(worker, 5)
+    await trainer.storage.prefetcher.prefetch_new_games()
+    assert trainer.blobs.digests() == {cached, *digests[-2:]}
+    trainer.transfers.unreported_fetched_files.clear()
+    await trainer.storage.inventory.reconcile()
+    needed = trainer.create_artifact(bytes(200), "data")
+    with trainer.blobs.pin_files([cached, needed]):
+        await trainer.storage.inventory.evict()
+    trainer.storage.prefetcher._windows_examined_s = float("-inf")
+    await trainer.storage.prefetcher.prefetch_new_games()
+    assert (trainer.storage.status().evicted, trainer.transfers.fetched_files) == (1, 2)
+
+
+async def test_a_prefetch_keeps_a_margin_of_free_disk_space(site: StorageSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    trainer = add_trainer(site)
+    digests = add_games(site.node("worker"), 5)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=5_250, total=10**6))
+    await trainer.storage.prefetcher.prefetch_new_games()
+    assert trainer.blobs.digests() == set(digests[-2:])
+
+
+async def test_a_failed_prefetch_is_repeated_only_after_collect_ms(
+    site: StorageSite, network: InProcessNetwork
+) -> None:
+    trainer, worker = add_trainer(site), site.node("worker")
+    (digest,) = add_games(worker, 1)
+    path = worker.blobs.path_for_digest(digest)
+    moved = path.rename(path.with_name("moved"))
+    prefetcher = trainer.storage.prefetcher
+    await prefetcher.prefetch_new_games()
+    network.requests.clear()
+    moved.rename(path)
+    await prefetcher.prefetch_new_games()
+    assert not network.requests
+    prefetcher._windows_examined_s -= 60
+    await prefetcher.prefetch_new_games()
+    assert trainer.blobs.digests() == {digest}
