@@ -164,17 +164,20 @@ class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
     copies: dict[Short, Annotated[int, Meta(ge=0, le=16)]] = field(default_factory=lambda: {"default": 1, "model": 2})
     #: The label that designates storage nodes. If no node has this label, the voters are the storage nodes.
     storage_label: Short = "storage"
-    #: Maximum number of files that a node fetches or sends before it checks the cluster state again.
+    #: Maximum number of files that a node fetches or sends before it checks the cluster state again. The node does
+    #: not pause between these rounds; to limit the rate, set its `transfer_bytes_per_s`.
     files_per_job: Annotated[int, Meta(ge=1, le=10_000)] = 50
-    #: Interval at which a node checks whether it needs to copy files.
+    #: Interval at which a node checks all files for missing copies and retries failed copies. It checks new files 12
+    #: times as often, but at most every 5 seconds.
     collect_ms: Span = 60_000
     #: Maximum age of a node's cached listing of its artifact directory.
     manifest_age_ms: Span = 300_000
-    #: If a target has not fetched a file within this time, a holder pushes the file to it.
+    #: If a target has not fetched a file within this time, a holder pushes the file to it, unless the target is about
+    #: to fetch it.
     push_after_ms: Natural = 30_000
     #: Maximum number of full copies of a file that one holder sends while other nodes have or are receiving the file.
     copies_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 3
-    #: Maximum number of files that a holder sends concurrently.
+    #: Maximum number of files that a holder sends concurrently. A batch of small files counts as one.
     uploads_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 16
     #: Interval at which every stored file is verified against its digest.
     scrub_ms: Span = 7 * 86_400_000

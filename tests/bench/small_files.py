@@ -223,7 +223,7 @@ def compare_releases(baseline: Release, file_count: int, rounds: int, limit_s: f
         ("cold", f"Wait of a job for {file_count // 2:,} files that were not prefetched", "s", ""),
     ):
         old, new = (statistics.median(samples[name, release]) for release in (baseline, CURRENT))
-        rows.append((title, f"{old:.2f} {unit}", f"{new:.2f} {unit}", f"{new / old:.2f} x", target))
+        rows.append((title, f"{old:.2f} {unit}", f"{new:.2f} {unit}", f"{new / old:.2f} x" if old > 0 else "-", target))
     return rows
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats
+from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, releases, small_files
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
@@ -74,6 +74,16 @@ def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
     assert {"http.64.per_s", "http.batch.cycles_per_s", "feed.arrival_p99_ms", "heartbeats.cpu_percent"} <= set(
         results.figures
     )
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+def test_the_small_file_benchmark_compares_both_releases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(small_files, "SETTLE_S", 0.1)
+    monkeypatch.setattr(small_files, "IDLE_S", 0.1)
+    with releases.unpack_baseline() as baseline:
+        rows = small_files.compare_releases(baseline, file_count=20, rounds=1, limit_s=10.0)
+    assert len(rows) >= 6
 
 
 class _Lent:
