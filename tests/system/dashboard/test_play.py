@@ -81,10 +81,11 @@ def test_game_can_be_played_with_only_the_keyboard(page: Page, url: str) -> None
     page.press("ENTER")
     assert wait_for_turn(page, 2)[:2] == [2, 0], "the opponent and its move"
     page.press("BACKSPACE")
-    for piece_count in (0, 2, 4):
+    # The cursor stays on the user's piece, so the first Enter picks it up and the second moves it.
+    for piece_count, presses in ((0, 1), (2, 2), (3, 2), (4, 1)):
         wait_for_turn(page, piece_count)
-        page.press("ARROW_DOWN")  # away from the user's own piece, which Enter would pick up
-        page.press("ENTER")
+        for _ in range(presses):
+            page.press("ENTER")
     wait_until(lambda: count_pieces(page) == 6, "the end of the game")
     assert "g1" in page.text("h1"), "the winner"
     assert page.console_messages() == []

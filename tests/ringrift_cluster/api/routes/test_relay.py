@@ -175,6 +175,8 @@ async def test_a_game_is_read_on_the_node_that_has_its_file(pair: Pair) -> None:
     shown = answer.json()
     assert (shown["number"], "1" in shown["result"], len(shown["positions"])) == (3, True, 2)
     assert asked == [("ab" * 32, 3)]
+    shortened = (await pair.client.get(f"/games/{'ab' * 32}?last=1", headers=bearer("read"))).json()
+    assert (shortened["result"], shortened["positions"]) == (shown["result"], [shown["positions"][1] | {"ply": 1}])
 
 
 async def test_a_model_answers_on_a_node_that_takes_work_to_whoever_may_submit(pair: Pair) -> None:
