@@ -9,7 +9,7 @@ import { lossSection, readTrainingRun } from "./model_losses.js";
 import { breadcrumbs, modelActions, modelBadges, modelLink, modelsAddress, ratingFigure, readModelRows } from "./model_widgets.js";
 import { hasScope, readCached } from "./polling.js";
 import { testsCard } from "./test_table.js";
-import { formatDuration, formatRating, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
+import { formatDuration, formatRating, number, pluralize, shortenDigests, signed } from "./text.js";
 import { ago } from "./widgets.js";
 
 const MAX_LISTED_MODELS = 50;
@@ -33,10 +33,7 @@ function modelCard(row, param, listedRows, className) {
     h("div", { class: "actions" }, modelActions(row)));
 }
 
-function differenceFigure(a, b) {
-  const overlap = Math.abs(a.rating.elo - b.rating.elo) < margin95(a.rating.stderr + b.rating.stderr);
-  return [`${a.name} relative to ${b.name}`, `${signed(Math.round(a.rating.elo) - Math.round(b.rating.elo))} Elo`, `The intervals ${overlap ? "overlap" : "do not overlap"}.`];
-}
+const differenceFigure = (a, b) => [`${a.name} relative to ${b.name}`, `${signed(Math.round(a.rating.elo) - Math.round(b.rating.elo))} Elo`, "an estimate; a test between the two models gives an interval"];
 
 function ratingsSection([a, b]) {
   const isComparable = a.rating && b.rating && a.rating.anchored === b.rating.anchored;

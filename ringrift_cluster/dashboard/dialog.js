@@ -122,5 +122,6 @@ export async function openDialog() {
 }
 
 dialog.addEventListener("cancel", closeDialog);
-dialog.addEventListener("click", (event) => event.target === dialog && closeDialog());
+// A stray click must not discard the input of a long form.
+dialog.addEventListener("click", (event) => event.target === dialog && !dialog.querySelector(".test-form") && closeDialog());
 addEventListener("hashchange", () => { feedback = null; openDialog(); });

@@ -61,12 +61,12 @@ export function ratingBar(rating, scale, className) {
     svg("g", { class: className }, rule("span", scale.position(low), scale.position(high), "50%"), svg("circle", { cx: scale.position(rating.elo), cy: "50%", r: 4.5 })));
 }
 
-export const formatLlr = ({ llr, lower, upper }) => `${signed(llr, 2)} (${signed(lower, 2)}, ${signed(upper, 2)})`;
+export const formatBounds = ({ lower, upper }) => `(${signed(lower, 2)}, ${signed(upper, 2)})`;
 
 /** Draw the log-likelihood ratio of an SPRT between its two bounds. */
 export function llrBar(sprt) {
   const position = (value) => percent((value - sprt.lower) / (sprt.upper - sprt.lower));
-  return bar(`log-likelihood ratio and bounds: ${formatLlr(sprt)}`,
+  return bar(`log-likelihood ratio and bounds: ${signed(sprt.llr, 2)} ${formatBounds(sprt)}`,
     rule("range", 0, "100%", "50%"),
     svg("g", { class: sprt.llr < 0 ? "behind" : "ahead" }, rule("progress", position(0), position(sprt.llr), "50%")),
     rule("tick origin", position(0), position(0), "15%", "85%"));

@@ -11,10 +11,10 @@ export async function promoteDialog(digest, actionForm) {
   const { model: { config } } = await read(recordPath("models", digest));
   const { rows: [row], champion } = await read(withParams("search/models", { config, models: digest }));
   if (row.status === "champion") return { title: `${row.name} is the champion of ${config}`, body: [h("p", null, "Self-play uses this model.")] };
-  const [verb, path] = row.status === "former" ? ["Restore", "models/rollback"] : ["Promote", "models/promote"];
+  const [verb, preposition, path] = row.status === "former" ? ["Restore", "as", "models/rollback"] : ["Promote", "to", "models/promote"];
   const effect = champion ? `replaces the champion ${describeModel(champion)}` : "becomes the first champion";
   return {
-    title: `${verb} ${row.name} as champion of ${config}`,
+    title: `${verb} ${row.name} ${preposition} champion of ${config}`,
     body: [
       h("p", null, `${describeModel(row)} ${effect}, regardless of test results. Self-play switches to ${row.name} immediately. No models or games are deleted.`),
       // With `previous`, the request fails if the champion has changed since the dialog named it.

@@ -4,14 +4,15 @@ import { h } from "./dom.js";
 import { withParams } from "./address.js";
 import { recordPath } from "./api.js";
 import { STEP_AXIS } from "./axes.js";
+import { card, cardWidth } from "./cards.js";
 import { chart, legendList } from "./chart.js";
-import { curvePoints } from "./losses.js";
+import { asValidationLine, validationLegend } from "./curves.js";
+import { curvePoints, isBaselineMetric, pairMetrics } from "./losses.js";
 import { readCached } from "./polling.js";
-import { chartWidth } from "./widgets.js";
 
 const MAX_POINTS = 300;
 const MIN_CHART_WIDTH = 340;
-const CARD_PADDING = 40;
+const CHART_GAP = 16;
 
 /** Return {job, curves} for a model's training run, or {obstacle} with the reason why there are no curves. */
 export async function readTrainingRun({ work }) {
@@ -32,19 +33,22 @@ export async function readTrainingRun({ work }) {
 /** Chart each loss of some runs. A run is a result of `readTrainingRun` with the `name` of its model. */
 export function lossSection(runs) {
   const chartedRuns = runs.map((run, kind) => ({ ...run, kind })).filter((run) => run.curves);
-  const metrics = [...new Set(chartedRuns.flatMap((run) => Object.keys(run.curves)))].sort();
-  const columns = Math.max(Math.min(Math.floor(chartWidth() / MIN_CHART_WIDTH), metrics.length), 1);
-  const metricChart = (metric) => {
-    const lines = chartedRuns.filter((run) => run.curves[metric]).map(({ name, kind, curves }) => ({ name, kind, points: curvePoints(curves[metric]) }));
+  const metrics = new Set(chartedRuns.flatMap((run) => Object.keys(run.curves)));
+  const pairs = pairMetrics([...metrics].filter((metric) => !isBaselineMetric(metric)).sort());
+  const columns = Math.max(Math.min(Math.floor(cardWidth() / MIN_CHART_WIDTH), pairs.length), 1);
+  const linesOf = (metric) => chartedRuns.filter((run) => run.curves[metric]).map(({ name, kind, curves }) => ({ name, kind, points: curvePoints(curves[metric]) }));
+  const pairChart = ({ title, training, validation }) => {
+    const lines = [...linesOf(training), ...linesOf(validation).map(asValidationLine)];
     const lastStep = Math.max(1, ...lines.map((line) => line.points.at(-1)?.x ?? 0));
-    const title = metric.replaceAll("_", " ");
-    return h("section", { key: metric }, h("h3", null, title),
-      chart(lines, { label: `${title} by step`, from: 0, to: lastStep, width: chartWidth(columns) - CARD_PADDING / columns, height: 190, format: (value) => Number(value.toPrecision(4)), formatTick: null, xAxis: STEP_AXIS }));
+    const width = (cardWidth() - CHART_GAP * (columns - 1)) / columns;
+    const name = title.replaceAll("_", " ");
+    return h("section", { key: training }, h("h3", null, name),
+      chart(lines, { label: `${name} by step`, from: 0, to: lastStep, width, height: 190, format: (value) => Number(value.toPrecision(4)), formatTick: null, xAxis: STEP_AXIS }));
   };
-  return h("section", { key: "losses", id: "model-losses", class: "card" }, h("h2", null, "Training curves"),
+  return card("model-losses", h("h2", null, "Training curves"),
     chartedRuns.length > 0 && [
-      legendList(chartedRuns.map(({ name, kind, job }) => ({ name, kind, href: `#job/${encodeURIComponent(job)}` }))),
-      h("div", { class: `curve-charts columns-${columns}` }, metrics.map(metricChart)),
+      h("div", { class: `curve-charts columns-${columns}` }, pairs.map(pairChart)),
+      h("div", { class: "legends" }, legendList(chartedRuns.map(({ name, kind, job }) => ({ name, kind, href: `#job/${encodeURIComponent(job)}` }))), pairs.some((pair) => pair.validation) && validationLegend()),
     ],
     runs.filter((run) => run.obstacle).map((run) => h("p", { class: "empty" }, `${run.name} has no curves: ${run.obstacle}.`)));
 }

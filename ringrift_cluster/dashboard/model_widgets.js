@@ -7,7 +7,6 @@ import { modelButton } from "./download.js";
 import { hasScope, readCached } from "./polling.js";
 import { formatRating, join, pluralize } from "./text.js";
 
-const STATUS_TEXTS = { former: "former champion" };
 export const UNANCHORED_NOTE = "No games connect this model to a baseline, so only differences from its opponents are meaningful.";
 
 /** Fetch the rows of some models, in the order of their digests. The names are those used in `config`. */
@@ -23,7 +22,8 @@ export const compareAddress = (config, a, b) => withParams(`#compare/${encodeURI
 
 export function statusBadge({ status, gating }) {
   if (status === "candidate" && gating?.result === "running") return badge("running", "gating");
-  return badge(status, STATUS_TEXTS[status] ?? status, status === "candidate" ? "waiting" : undefined);
+  if (status === "former") return badge(status, h("span", null, "former", h("span", { class: "long-form" }, " champion")));
+  return badge(status, status, status === "candidate" ? "waiting" : undefined);
 }
 
 const tag = (name, text = name) => h("span", { class: `tag ${name}` }, text);

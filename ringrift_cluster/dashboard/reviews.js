@@ -27,7 +27,7 @@ const includeVoidedFaults = ({ faults, voided_faults: voidedFaults }) => faults 
 
 export function nodesSection({ nodes }) {
   if (!nodes.length) return null;
-  return h("section", { id: "test-nodes", class: "card" }, h("h2", null, "Nodes", h("small", null, "crashes and time losses include voided games")),
+  return h("section", { key: "nodes", id: "test-nodes", class: "card" }, h("h2", null, "Nodes", h("small", null, "crashes and time losses include voided games")),
     scrollable("Table of nodes", table(["Node", "Games", "Score", "Crashes", "Time losses", "Voided games", "Problem"], nodes.map((row) => [
       row.node ? link("node", row.node) : "external", number(row.games), row.score === null ? "–" : `${(100 * row.score).toFixed(1)} %`,
       faultCounts(includeVoidedFaults(row), "crashes"), faultCounts(includeVoidedFaults(row), "time_losses"), number(row.voided_games),

@@ -54,7 +54,7 @@ function createForm(form) {
     try {
       await send();
     } catch (error) {
-      form.error = error.status ? error.message : `The node did not respond (${error.message}). You can safely try again.`;
+      form.error = error.status ? error.message.replace(generatedId, generatedId.slice(0, 8)) : `The node did not respond (${error.message}). You can safely try again.`;
     }
     form.isBusy = false;
     draw();

@@ -4,6 +4,7 @@ import { h, table, withInlineCode } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
 import { withParams } from "./address.js";
 import { GAMES_AXIS } from "./axes.js";
+import { cardWidth } from "./cards.js";
 import { chart } from "./chart.js";
 import { conditionsSection } from "./conditions.js";
 import { artifactButton } from "./download.js";
@@ -14,25 +15,25 @@ import { hasScope, readCached, toLocalTime } from "./polling.js";
 import { describeBook, faultCounts, nodesSection, reviewNotes } from "./reviews.js";
 import { KIND_LABELS, countGames, describeLength, resultBadge, summarize, testAddress, testTitle } from "./test_table.js";
 import { capitalize, formatBytes, formatCounts, formatEloDifference, formatEloEstimate, formatEloInterval, formatTime, intervalLabel, isFiniteElo, join, number, pluralize, shortenDigests, signed } from "./text.js";
-import { chartWidth, definitionList } from "./widgets.js";
+import { definitionList } from "./widgets.js";
 
 const WORK_ITEMS_PER_PAGE = 20;
 const GAME_KINDS = ["games", "records"];
-const CARD_PADDING = 40;
 
 function historyCharts({ sprt, points }, test) {
-  const options = { from: 0, to: Math.max(points.at(-1)?.games ?? 0, 1), width: chartWidth(sprt && document.documentElement.clientWidth > 900 ? 2 : 1) - CARD_PADDING, height: 240, xAxis: GAMES_AXIS };
-  const llrPoints = points.length ? [{ x: 0, y: 0, mark: false }, ...points.map((point) => ({ x: point.games, y: point.llr }))] : [];
+  if (!points.length) return null;
+  const options = { from: 0, to: Math.max(points.at(-1).games, 1), width: cardWidth(sprt && innerWidth > 900 ? 2 : 1), height: 240, xAxis: GAMES_AXIS };
+  const llrPoints = [{ x: 0, y: 0, mark: false }, ...points.map((point) => ({ x: point.games, y: point.llr }))];
   const toBound = (elo) => (isFiniteElo(elo) ? elo : elo * Infinity);
   const eloPoints = points.filter((point) => isFiniteElo(point.elo))
     .map((point) => ({ x: point.games, y: point.elo, low: toBound(point.elo_low), high: toBound(point.elo_high), tooltip: formatEloDifference({ ...point, confidence: test.confidence }) }));
-  return h("div", { class: sprt ? "card-pair" : null },
+  return h("div", { key: "charts", class: sprt ? "card-pair" : null },
     sprt && h("section", { id: "llr", class: "card" }, h("h2", null, "Log-likelihood ratio"), chart([{ name: "LLR", points: llrPoints }], {
-      ...options, label: "Log-likelihood ratio by number of games", format: (value) => Number(value.toFixed(2)), empty: "No games have finished yet",
+      ...options, label: "Log-likelihood ratio by number of games", format: (value) => Number(value.toFixed(2)),
       guides: [[sprt.upper, `H1 accepted at ${signed(sprt.upper, 2)}`], [sprt.lower, `H0 accepted at ${signed(sprt.lower, 2)}`]],
     })),
     h("section", { id: "elo", class: "card" }, h("h2", null, "Elo difference", h("small", null, `the band is the ${intervalLabel(test.confidence)}`)),
-      chart([{ name: "", points: eloPoints }], { ...options, label: "Elo difference by number of games", guides: [[0, ""]], empty: points.length ? "One player has won every game" : "No games have finished yet" })));
+      chart([{ name: "", points: eloPoints }], { ...options, label: "Elo difference by number of games", guides: [[0, ""]], empty: "One player has won every game" })));
 }
 
 function pairsSection(pairs) {
@@ -71,7 +72,7 @@ function verdictCard(test) {
     keyFigures([
       ["Won–drawn–lost", formatScore(test), [scoreBar(test), `${describeLength(test)} games`]],
       ["Elo difference", countGames(test) ? formatEloEstimate(test) : "–", countGames(test) > 0 && `${intervalLabel(test.confidence)}: ${formatEloInterval(test)}`],
-      sprt && ["Log-likelihood ratio", signed(sprt.llr, 2), [llrBar(sprt), `bounds ${signed(sprt.lower, 2)} and ${signed(sprt.upper, 2)}`]],
+      sprt && ["Log-likelihood ratio", signed(sprt.llr, 2), [llrBar(sprt), `bounds ${signed(sprt.lower, 2)}, ${signed(sprt.upper, 2)}`]],
       faultFigure("Crashes", "crashes"),
       faultFigure("Time losses", "time_losses"),
     ]));
@@ -122,18 +123,19 @@ export const testPage = {
           canCancel && h("a", { class: "button danger", href: `#cancel-test/${testAddress(test).slice(1)}` }, "Cancel test …"))),
       verdictCard(test),
       historyCharts(history, test),
-      h("div", { class: "card-pair" }, factsCard(test, counts), conditionsSection(test.conditions, "h2", "card")),
+      h("div", { key: "facts", class: "card-pair" }, factsCard(test, counts), conditionsSection(test.conditions, "h2", "card")),
       nodesSection(test.review),
-      h("div", { class: "card-pair" }, pairsSection(history.pairs), gamesSection(test, files, params)),
+      h("div", { key: "games", class: "card-pair" }, pairsSection(history.pairs), gamesSection(test, files, params)),
     ];
   },
 };
 
 /** Describe the work items that cancelling a test or a tournament ends. */
 export async function describeUnfinishedWork(id) {
-  const countItems = async (status) => (await read(withParams("search/work", { test_id: id, status, limit: 1 }))).total;
+  const countItems = async (status) => (await readCached(withParams("search/work", { test_id: id, status, limit: 1 }), 9)).total;
   const [running, queued] = await Promise.all(["claimed,running", "pending"].map(countItems));
-  return `This stops ${pluralize(running, "running job")} and removes ${pluralize(queued, "queued work item")}.`;
+  const effects = [running && `stops ${pluralize(running, "running job")}`, queued && `removes ${pluralize(queued, "queued work item")}`].filter(Boolean);
+  return effects.length ? `This ${effects.join(" and ")}.` : "No further games are played.";
 }
 
 const CONSEQUENCES = {

@@ -2,9 +2,9 @@
 
 import { h } from "./dom.js";
 import { badge } from "./badges.js";
-import { formatLlr, formatScore, llrBar, scoreBar } from "./elo_bars.js";
+import { formatBounds, formatScore, llrBar, scoreBar } from "./elo_bars.js";
 import { faultCounts } from "./reviews.js";
-import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, shortenDigests } from "./text.js";
+import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, shortenDigests, signed } from "./text.js";
 import { ago, scrollable } from "./widgets.js";
 
 export const KIND_LABELS = { gating: "gating", regression: "regression", ab: "A/B" };
@@ -45,10 +45,10 @@ const COLUMNS = [
   ["Verdict", "result", (test) => [resultBadge(test), h("span", { class: "dim" }, summarize(test)), test.review.notes.map((note) => h("span", { class: "dim caution" }, note))]],
   ["Won–drawn–lost", "score", (test) => [formatScore(test), scoreBar(test)]],
   ["Elo (95 % CI)", "number", eloCell],
-  ["LLR (bounds)", "llr", (test) => (test.sprt ? [llrBar(test.sprt), h("span", { class: "dim" }, formatLlr(test.sprt))] : h("span", { class: "dim" }, "fixed length"))],
+  ["LLR", "sprt", (test) => (test.sprt ? [llrBar(test.sprt), h("span", { class: "dim" }, signed(test.sprt.llr, 2), h("span", { class: "long-form" }, ` ${formatBounds(test.sprt)}`))] : h("span", { class: "dim" }, "fixed length"))],
   ["Crashes", "number crashes", (test) => faultCounts(test.review.faults, "crashes")],
   ["Time losses", "number time-losses", (test) => faultCounts(test.review.faults, "time_losses")],
-  ["Started", "number", (test) => ago(test.started_at_ms)],
+  ["Started", "number started", (test) => ago(test.started_at_ms)],
 ];
 
 export const testTable = (tests) => scrollable("Table of tests", h("table", { class: "test-table" },

@@ -162,7 +162,7 @@ def test_cancelling_a_test_names_the_test_and_counts_its_work(page: Page, url: s
     page.open(f"{url}/#gating/g-0")
     page.follow_link("#cancel-test/")
     text = page.wait_for_text(f"{CONFIG}/g-0", f"{DIALOG} .lead")
-    assert numbers(text) == [0, 3, 0], "running jobs, queued work items and played games"
+    assert numbers(text) == [3, 0], "queued work items and played games"
     page.submit("wrong opponent")
     page.wait_for("h1 [data-state=cancelled]")
     assert "wrong opponent" in page.text("#verdict")

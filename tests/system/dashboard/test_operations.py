@@ -191,12 +191,9 @@ def test_jobs_are_paged_filtered_and_sorted(page: Page, url: str, fleet: Fleet) 
 
 
 def test_every_test_has_its_llr_bounds_and_pair_counts(page: Page, url: str) -> None:
-    for section, history in (
-        ("#ab-tests", "abtest/history?test_id"),
-        ("#gating-matches", "gauntlet/history?gauntlet_id"),
-    ):
-        page.open(f"{url}/#tests")
-        page.click(f"{section} tbody tr:last-child a")
+    for kind, history in (("ab", "abtest/history?test_id"), ("gating", "gauntlet/history?gauntlet_id")):
+        page.open(f"{url}/#tests?kind={kind}")
+        page.click("#test-list tbody tr:last-child a")
         page.wait_for("#llr .series")
         expected = httpx.get(f"{url}/{history}={page.run_script('return location.hash').partition('/')[2]}").json()
         assert page.count("#llr .guide") == 2
@@ -307,8 +304,10 @@ def test_every_view_is_accessible(page: Page, url: str, fleet: Fleet, theme: str
         *("strength", "curves", "branches", "tests", "games", "queue", "jobs", "items", "nodes", "cluster"),
         *(f"config/{GAME}", f"model/{champion}", f"node/{NODE}", "job/broken.2", "abtest/deeper", f"play/{GAME}"),
         *(f"gating/{gating_match}", f"branches/{GAME}/slow"),
+        *(f"models/{GAME}?selected={champion}", f"compare/{GAME}"),
     ]
     dialogs = ["work/broken", "tournament/cup", "start-branch", f"test/{champion}", "transfer/b", "history/jobs"]
+    dialogs += [f"cup/{GAME}", f"keep/{champion}", "cancel-test/abtest/deeper"]
     run_command = page.browser.execute_cdp_cmd
     size = {"width": width, "height": 844, "deviceScaleFactor": 1, "mobile": width < 600}
     run_command("Emulation.setDeviceMetricsOverride", size)
