@@ -54,7 +54,9 @@ def parse_join_variables(text: str) -> dict[str, str]:
         leading_text, *assignments = _ASSIGNMENT.split(_COMMENT.sub("", line).strip())
         if leading_text:
             if name != VARIABLE or not _VALUE_PART.fullmatch(leading_text):
-                raise ValueError(f"line {number} is neither part of a join value nor a variable such as {VARIABLE}=...")
+                raise ValueError(
+                    f"line {number} is neither part of a join value nor a variable such as {VARIABLE}=VALUE"
+                )
             variables[name] = variables.get(name, "") + leading_text
         for name, value in zip(assignments[::2], assignments[1::2], strict=True):
             if name not in (VARIABLE, LABELS_VARIABLE):

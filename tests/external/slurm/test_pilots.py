@@ -206,3 +206,25 @@ def test_over_ssh_a_queued_pilot_is_cancelled_when_its_work_is_cancelled(site: S
         assert site.slurm.run("squeue", "-h", "-o", "%j %T") == "other RUNNING"
     finally:
         sshd.kill()
+
+
+def test_a_pilot_that_slurm_holds_after_a_failed_launch_is_replaced(site: Site):
+    slurm = site.slurm
+    (slurm.folder / "broken").touch()
+    try:
+        site.configure()
+        site.start_training()
+        wait_until(lambda: "launch failed" in slurm.run("squeue", "-h", "-o", "%r"), "the failed launch", 90.0)
+    finally:
+        (slurm.folder / "broken").unlink()
+    (held,) = slurm.pilots()
+    slurm.run("scontrol", "update", "node=localhost", "state=resume")
+    reasons = wait_until(lambda: read_ending_reasons(site), "the end of the grace period", 420.0, interval_s=3.0)
+    assert "launch failed" in reasons
+    assert site.wait_for_attempt(1) != held
+    assert held in slurm.pilots("CANCELLED")
+
+
+def read_ending_reasons(site: Site) -> str:
+    rentals = site.voter.get("/settings/rentals")["value"]["machines"].values()
+    return " ".join(rental["blocked"] for rental in rentals if rental.get("ending_ms"))

@@ -10,6 +10,8 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from msgspec.structs import replace
+
 from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer
@@ -19,6 +21,7 @@ from ringrift_cluster.security.secret_text import hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.replica import NoLeader, ReplicaError
 from statemachine.state import State
+from tests.simulation.cluster.batch_queue import BatchQueue, has_batch_queue
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.units import HOUR_MS, STEP_MS
 from tests.simulation.cluster.world import World
@@ -43,8 +46,11 @@ class Invoice:
 class Provider:
     """The provider's side of the protocol. A call that fails may still have taken effect."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, seed: int) -> None:
+        """Create the provider. For some seeds, its machines are pilots, which wait in `queue` before they start."""
         self._world = world
+        self._has_queue = has_batch_queue(seed)
+        self.queue = BatchQueue(world, seed)
         #: The invoice of every machine that was ever launched, by name.
         self.invoices: dict[str, Invoice] = {}
         self.failure_chance = 0.0
@@ -59,36 +65,50 @@ class Provider:
 
     def charge_step(self) -> None:
         for machine in self.list_machines():
-            self.invoices[machine.name].cents += OFFER.cents * STEP_MS / HOUR_MS
+            # The cluster learns of a pilot's start only from a listing, so the boot of a pilot is not charged.
+            if machine.is_on or not self._has_queue:
+                self.invoices[machine.name].cents += OFFER.cents * STEP_MS / HOUR_MS
 
     async def types(self) -> list[MachineOffer]:
-        return [OFFER]
+        return [replace(OFFER, max_queued=3) if self._has_queue else OFFER]
 
     async def list(self) -> Sequence[ProviderInstance]:
         self._fail_at_random()
-        return [ProviderInstance(machine.name, machine.name) for machine in self.list_machines()]
+        for pilot in self.queue.pop_due_pilots():
+            self._start_machine(pilot.request, pilot.cluster_id)
+        running = [ProviderInstance(machine.name, machine.name) for machine in self.list_machines()]
+        return [*running, *self.queue.list_instances()]
 
     async def create(self, request: LaunchRequest) -> ProviderInstance:
-        world = self._world
         self._fail_at_random()
+        if self._has_queue:
+            self.queue.submit(request)
+        else:
+            self._start_machine(request, self._world.cluster.cluster_id)
+        self._fail_at_random()
+        return ProviderInstance(request.name, request.name)
+
+    def _start_machine(self, request: LaunchRequest, cluster_id: str) -> None:
+        world = self._world
         join_token = world.state.index.tokens.get(hash_secret(request.join_token))
         machine = Machine(
             request.name,
             build_facts(request.name, gpus=self.delivered_gpus, gpu_gib=self.delivered_gib),
+            is_ephemeral=self._has_queue,
             is_rented=True,
             join_token=join_token.name if join_token else "unknown",
             is_on=False,
             stops_before_joining=world.rng.random() < self.failure_chance,
         )
         world.machines[machine.name] = machine
-        self.invoices[machine.name] = Invoice(machine, world.cluster.cluster_id, world.now_ms)
+        self.invoices[machine.name] = Invoice(machine, cluster_id, world.now_ms)
         world.schedule(BOOT_MINUTES, machine.power_on)
         world.record_event("launch", machine.name)
-        self._fail_at_random()
-        return ProviderInstance(machine.name, machine.name)
 
     async def destroy(self, instance: ProviderInstance) -> None:
         self._fail_at_random()
+        if self.queue.pilots.pop(instance.name, None):
+            self._world.record_event("cancelled pilot", instance.name)
         if machine := self._world.machines.get(instance.name):
             self._world.record_event("termination", machine.name)
             for observe in self.termination_observers:

@@ -116,6 +116,7 @@ REVERTS = {
     "offer-is-trusted": Revert(
         Rule.SPENDING, {"ringrift_cluster.autoscaler.reconcile.assess_machines": lambda *arguments: {}}
     ),
+    "failed-pilot-stays": Revert(Rule.SPENDING, {"ringrift_cluster.autoscaler.costs.BLOCKED_PILOTS": NEVER}),
     "restore-forgets-machines": Revert(
         Rule.SPENDING,
         {

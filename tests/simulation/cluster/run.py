@@ -31,6 +31,7 @@ from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.pauses import PauseOracle
+from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
@@ -86,7 +87,8 @@ class Run:
         self.world = world = World(rng, self.scenario.first_level, trace)
         programs, storage = Programs(world), Storage(world)
         self._agents = Agents(world, storage, programs)
-        self._provider = Provider(world)
+        self._provider = Provider(world, seed)
+        self._pilots = PilotOracle(world, self._provider.queue)
         self._scaling = Scaling(world, self._provider, loop)
         training = TrainingOracle(world, programs)
         self._files = FileOracle(world, training)
@@ -126,6 +128,7 @@ class Run:
             retries.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
+            self._pilots.restart_deadlines,
         ]
 
     def start_cluster(self) -> None:
@@ -139,6 +142,7 @@ class Run:
             assert world.cluster.accepts(command), command
         self._run_until(UPGRADE_HOURS, lambda: False)
         self._administrator.raise_feature_level()
+        self._pilots.restart_deadlines()
 
     def run_with_faults(self, hours: float) -> None:
         world = self.world
@@ -203,6 +207,7 @@ class Run:
         self._pauses.check_step()
         self._deletions.check_step()
         self._growth.check_step()
+        self._pilots.check_step()
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._requirements.check_pending_items()
@@ -222,6 +227,7 @@ class Run:
         self._alert_kinds = {alert.kind for alert in alerts}
         self._progress.check_alerts(alerts)
         self._spending.check_alerts(alerts)
+        self._pilots.check_alerts(alerts)
         self._administrator.respond_to_alerts(alerts)
 
 

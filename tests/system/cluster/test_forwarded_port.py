@@ -143,5 +143,6 @@ def test_every_administrative_command_works_through_a_follower_and_through_a_vot
     assert workstation.change_voters("remove", leader.name) == sorted({"v1", "v2"} - {leader.name})
     wait_for_role(leader, "follower")
     assert workstation.change_voters("add", leader.name) == ["v1", "v2"]
+    wait_for_role(leader, "voter")
     workstation.run("nodes", "shutdown", "f1")
     wait_until(lambda: not cluster.nodes["f1"].alive, "f1 to stop", 60.0)
