@@ -1,8 +1,9 @@
-"""Tunes the node's Python process: thread switching, msgspec types, garbage collection and socket reads."""
+"""Tunes the node's Python process: thread switching, msgspec types, garbage collection, malloc and socket reads."""
 
 from __future__ import annotations
 
 import gc
+import platform
 import sys
 from asyncio import sslproto
 from collections.abc import Iterator
@@ -21,6 +22,8 @@ READ_BYTES = 256 * 1024
 #: Size of asyncio's buffer for each TLS connection, including idle ones. The default of 256 KiB would total 2 GiB at
 #: the HTTP connection limit. A TLS record is at most 16 KiB.
 TLS_BUFFER_BYTES = 32 * 1024
+#: The parameter of glibc's `mallopt` that limits the number of arenas.
+_M_ARENA_MAX = -8
 
 
 def tune_interpreter() -> None:
@@ -31,6 +34,18 @@ def tune_interpreter() -> None:
     httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
     exclude_objects_from_gc()
+
+
+def use_single_malloc_arena() -> None:
+    """Make all threads allocate from one pool. Call this before any thread starts.
+
+    obstore assembles the parts of an upload on one thread per core. glibc keeps freed memory in a separate arena for
+    each thread, which would triple the memory that an upload takes.
+    """
+    if sys.platform == "linux" and platform.libc_ver()[0] == "glibc":
+        import ctypes
+
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def initialize_msgspec_types() -> list[type[msgspec.Struct]]:

@@ -41,6 +41,8 @@ def serve(config: NodeConfig) -> int:
     """Run a node until it shuts down, and return the exit code of the process."""
     log_format.configure_logging(config.node_id, config.log_level)
     interpreter_tuning.tune_interpreter()
+    if config.bucket is not None:
+        interpreter_tuning.use_single_malloc_arena()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
         outcome = _run_node_or_wait_for_bind_address(config)

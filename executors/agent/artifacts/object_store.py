@@ -51,7 +51,7 @@ OWNER_OBJECT = "ringrift-cluster"
 PART_BYTES = 8 * 1024 * 1024
 CONCURRENT_PARTS = 4
 MAX_PARTS = 10_000
-#: Minimum chunk size in which obstore delivers a download.
+#: Minimum chunk size in which obstore delivers a download, and maximum chunk size in which it reads an upload.
 CHUNK_BYTES = 256 * 1024
 #: Time allowed for a cancelled upload to delete its parts.
 UPLOAD_ABORT_TIMEOUT_S = 5.0
@@ -148,7 +148,8 @@ class _AbortableUploadFile(io.FileIO):
     def read(self, size: int | None = -1, /) -> bytes:
         if self.is_aborted:
             raise InterruptedError("the upload was cancelled")
-        return super().read(size)
+        # obstore asks for a whole part, and would keep two more copies of it while it assembles the part.
+        return super().read(size if size is None or size < 0 else min(size, CHUNK_BYTES))
 
 
 class S3ObjectStore:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import sys
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from executors.results.outcome import ResultFile
 from ringrift_cluster.node import interpreter_tuning
@@ -71,3 +73,20 @@ def test_a_node_process_holds_no_library_of_the_workloads() -> None:
     code = "import sys, ringrift_cluster.node.process; print({'torch', 'numpy', 'scipy'} & set(sys.modules))"
     said = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120, check=True)
     assert said.stdout == "set()\n"
+
+
+COUNT_ARENAS = """
+import ctypes, threading
+from ringrift_cluster.node.interpreter_tuning import use_single_malloc_arena
+use_single_malloc_arena()
+thread = threading.Thread(target=bytearray, args=(10_000,))
+thread.start()
+thread.join()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has this setting")
+def test_threads_share_one_malloc_arena() -> None:
+    statistics = subprocess.run([sys.executable, "-c", COUNT_ARENAS], check=True, capture_output=True, text=True).stderr
+    assert statistics.count("Arena ") == 1

@@ -75,6 +75,13 @@ def test_multipart_upload_is_atomic(place: Bucket, tmp_path: Path, monkeypatch: 
     assert (tmp_path / "target").read_bytes() == data
 
 
+def test_an_upload_reads_less_than_a_part_at_a_time(tmp_path: Path) -> None:
+    (tmp_path / "source").write_bytes(bytes(3 * object_store.CHUNK_BYTES))
+    with object_store._AbortableUploadFile(tmp_path / "source") as file:
+        assert len(file.read(object_store.PART_BYTES)) == object_store.CHUNK_BYTES
+        assert len(file.read()) == 2 * object_store.CHUNK_BYTES
+
+
 @pytest.mark.parametrize("how", ["cancelled", "failed"])
 def test_interrupted_upload_leaves_no_parts_in_the_bucket(
     how: str, place: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
