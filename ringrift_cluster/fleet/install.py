@@ -6,10 +6,12 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
 from ringrift_cluster.config.members import parse_member
+from ringrift_cluster.fleet.quorum import QuorumGuard
 from ringrift_cluster.fleet.ssh import (
     PROGRESS_INTERVAL_S,
     MachineConnection,
@@ -73,11 +75,13 @@ async def install_node(
     report_progress: Callable[[str], None] = lambda message: None,
     *,
     start: bool = True,
+    guard: QuorumGuard | None = None,
 ) -> InstallResult:
     """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
     `join_token` is called with a follower's own token, if it has one, and returns a join token if the follower needs
-    one, or else an empty string. If `start` is false, the node is prepared but not started or restarted.
+    one, or else an empty string. If `start` is false, the node is prepared but not started or restarted. `guard` is
+    required if the node may be a voter of a running cluster.
     """
     started_at = time.monotonic()
     member = next((voter for voter in map(parse_member, spec.cluster) if voter.id == name), None)
@@ -110,11 +114,13 @@ async def install_node(
 
     if start:
         is_other_release = not kept_release and host_info["release"] != release
-        if prepared["changed"] or is_other_release or not host_info["pid"]:
-            await shell.send_request("switch", release=release, restart=True)
-        else:
-            release = host_info["release"]
-        await wait_until_node_ready(shell, spec.ready_s, report_progress)
+        restarts = prepared["changed"] or is_other_release or not host_info["pid"]
+        async with guard.supervise_node(name, shell, restarts=restarts) if guard else nullcontext():
+            if restarts:
+                await shell.send_request("switch", release=release, restart=True)
+            else:
+                release = host_info["release"]
+            await wait_until_node_ready(shell, spec.ready_s, report_progress)
     seconds = time.monotonic() - started_at
     return InstallResult(
         name, release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key

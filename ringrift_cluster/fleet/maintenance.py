@@ -41,6 +41,8 @@ RELOAD_TIMEOUT_S = 15.0
 #: Time that the helper processes of a stopped node are given to exit.
 EXIT_TIMEOUT_S = 10.0
 UPLOADED_BACKUP = "restore.backup"
+#: This file in the Raft directory names the `fleet restore` that created the log.
+RESTORE_ID = "restore-id"
 #: This marker file identifies a directory that has only the data of an uninstalled node.
 UNINSTALLED = "uninstalled"
 #: The entries of a node's directory that `uninstall` always deletes, and those that it deletes only with `purge`.
@@ -122,6 +124,7 @@ class NodeMaintenanceHandler(NodeInstallation):
             "running": self._is_installed() and self.service.get_node_pid() > 0,
             "release": self.current.resolve().name if self.current.is_symlink() else "",
             "has_raft_log": raft.is_dir() and any(raft.iterdir()),
+            "restore_id": read_optional_text(raft / RESTORE_ID),
             "has_certificate": "tls_cert" in settings,
             "has_root_token": "auth_token_file" in settings,
             "authority": read_optional_text(ca) if (ca := self._get_path_from_setting("tls_ca")) else "",
@@ -209,7 +212,9 @@ class NodeMaintenanceHandler(NodeInstallation):
             file.write(files["part"])
         return {}
 
-    def restore_uploaded_backup(self, files: Mapping[str, bytes], release: str, voter: str) -> dict[str, Any]:
+    def restore_uploaded_backup(
+        self, files: Mapping[str, bytes], release: str, voter: str, restore_id: str
+    ) -> dict[str, Any]:
         """Restore the uploaded backup as the cluster of `voter`. If that fails, the old Raft log stays in place."""
         backup, data_dir = self.folder / UPLOADED_BACKUP, self._get_data_dir()
         python = self.folder / "releases" / release / "bin" / "python"
@@ -224,6 +229,9 @@ class NodeMaintenanceHandler(NodeInstallation):
                 raise
             finally:
                 backup.unlink(missing_ok=True)
+            descriptor = os.open(data_dir / "raft" / RESTORE_ID, os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o600)
+            with os.fdopen(descriptor, "wb") as marker:
+                marker.write(restore_id.encode())
         return {"archive": archive}
 
     def uninstall_node(self, files: Mapping[str, bytes], setting_names: Sequence[str], purge: bool) -> dict[str, Any]:

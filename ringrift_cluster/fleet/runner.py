@@ -169,6 +169,15 @@ class MachineRunner:
         advice: str = "",
     ) -> dict[str, ResultT]:
         """Run an action on machines in parallel. Report each failure with `advice`, and return the other results."""
+        return asyncio.run(self.run_action_async(targets, action, advice))
+
+    async def run_action_async(
+        self,
+        targets: Sequence[NamedMachine],
+        action: Callable[[str, SshMachineConnection], Awaitable[ResultT]],
+        advice: str = "",
+    ) -> dict[str, ResultT]:
+        """The same as `run_action`, for a caller that is a coroutine."""
 
         def report_failure(name: str, error: MachineFailed) -> MachineFailed:
             self.report_machine_error(name, f"{error}{advice.replace('{name}', name)}")
@@ -176,7 +185,7 @@ class MachineRunner:
 
         names = [target.name for target in targets]
         connect = self.make_ssh_connect_function(targets)
-        results = asyncio.run(run_on_machines(names, connect, action, report_failure, self.max_parallel))
+        results = await run_on_machines(names, connect, action, report_failure, self.max_parallel)
         return {name: result for name, result in results.items() if not isinstance(result, MachineFailed)}
 
     def broadcast_request(

@@ -6,14 +6,17 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, StrEnum, auto
+from enum import StrEnum
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_until_node_ready
+from ringrift_cluster.fleet.quorum import UP_TO_DATE_STATE, QuorumGuard, VoterRestartRefused
 from ringrift_cluster.fleet.runner import run_on_machines
 from ringrift_cluster.fleet.ssh import MachineConnection, MachineFailed
-from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, RolloutOrder, explain_why_restart_is_unsafe
+from ringrift_cluster.fleet.update_order import RolloutOrder
 from ringrift_cluster.fleet.wheel import Wheel
+from ringrift_cluster.protocol.voters import VoterList
 
 T = TypeVar("T")
 
@@ -48,13 +51,6 @@ SUCCESSFUL_OUTCOMES = frozenset(
 )
 
 
-class NodeStateBeforeRestart(Enum):
-    """Whether a node that still has to be restarted with the new release is currently running."""
-
-    DOWN = auto()
-    RUNS = auto()
-
-
 @dataclass(frozen=True)
 class MachineUpdateResult:
     """The result of updating one machine."""
@@ -66,6 +62,10 @@ class MachineUpdateResult:
 
 class ClusterStatusReader(Protocol):
     """The cluster queries that an update uses. They raise MachineFailed if the cluster stays unreachable."""
+
+    async def fetch_voters(self) -> VoterList | None:
+        """Return the voters, or None instead of raising an error."""
+        ...
 
     async def fetch_voter_states(self) -> Mapping[str, str]:
         """Return the state of each voter, by node ID."""
@@ -97,51 +97,45 @@ class RollingUpdater:
     async def run(self, order: RolloutOrder) -> list[MachineUpdateResult]:
         """Install the release everywhere, restart the followers in parallel, then restart the voters one by one."""
         results = [self._report_result(name, UpdateOutcome.SKIPPED, reason) for name, reason in order.skipped.items()]
-        install_results = await self._run_step_on_machines(self._install_release, (*order.followers, *order.voters))
-        results += [result for result in install_results.values() if isinstance(result, MachineUpdateResult)]
-        stopped_voters = [name for name in order.voters if install_results[name] is NodeStateBeforeRestart.DOWN]
-        followers = [name for name in order.followers if isinstance(install_results[name], NodeStateBeforeRestart)]
-        running_voters = [name for name in order.voters if install_results[name] is NodeStateBeforeRestart.RUNS]
-        # Start the stopped voters first: doing so cannot cost the majority, without which no node becomes ready.
-        results += await self._restart_nodes(stopped_voters)
-        results += await self._restart_nodes(followers)
-        for voter in running_voters:
-            failure = next((result for result in results if result.outcome in BAD_RELEASE_OUTCOMES), None)
-            if failure is not None:
-                detail = f"the release failed on {failure.name}"
-                results.append(self._report_result(voter, UpdateOutcome.SKIPPED, detail))
-            elif reason := await self._wait_until_voter_restart_is_safe(voter):
-                detail = f"the voter was not restarted: {reason}"
-                results.append(self._report_result(voter, UpdateOutcome.FAILED, detail))
-            else:
-                results += await self._restart_nodes([voter])
-        return results
+        names = (*order.followers, *order.voters)
+        install_results = await self._run_step_on_machines(self._install_release, names, self.max_parallel)
+        results += filter(None, install_results.values())
+        voter_ids = {name: self.nodes[name] for name in order.voters}
+        guard = QuorumGuard(self.cluster.fetch_voters, self.connect, voter_ids, self.ready_s)
+
+        async def restart_nodes(group: Sequence[str]) -> None:
+            # Voters that restart together wait for each other, so each needs its own connection.
+            max_parallel = len(group) if voter_ids.keys() & group else self.max_parallel
+            step = partial(self._restart_or_roll_back, guard)
+            results.extend((await self._run_step_on_machines(step, group, max_parallel)).values())
+
+        pending = [name for name in names if install_results[name] is None]
+        remaining_voters = await guard.run_in_restart_order(pending, restart_nodes)
+        if any(result.outcome in BAD_RELEASE_OUTCOMES for result in results):
+            outcome, detail = UpdateOutcome.SKIPPED, f"the release failed on {guard.failed_name}"
+        else:
+            outcome, detail = UpdateOutcome.FAILED, f"the update stopped at {guard.failed_name}"
+        return results + [self._report_result(voter, outcome, detail) for voter in remaining_voters]
 
     async def _run_step_on_machines(
-        self, step: Callable[[str, MachineConnection], Awaitable[T]], names: Sequence[str]
+        self, step: Callable[[str, MachineConnection], Awaitable[T]], names: Sequence[str], max_parallel: int
     ) -> dict[str, T | MachineUpdateResult]:
         """Run a step on machines in parallel. A machine on which it raises MachineFailed has the outcome FAILED."""
 
         def report_failure(name: str, error: MachineFailed) -> MachineUpdateResult:
             return self._report_result(name, UpdateOutcome.FAILED, str(error))
 
-        return await run_on_machines(names, self.connect, step, report_failure, self.max_parallel)
-
-    async def _restart_nodes(self, names: Sequence[str]) -> list[MachineUpdateResult]:
-        results = await self._run_step_on_machines(self._restart_or_roll_back, names)
-        return list(results.values())
+        return await run_on_machines(names, self.connect, step, report_failure, max_parallel)
 
     def _report_result(self, name: str, outcome: UpdateOutcome, detail: str) -> MachineUpdateResult:
         result = MachineUpdateResult(name, outcome, detail)
         self.on_result(result)
         return result
 
-    async def _install_release(
-        self, name: str, shell: MachineConnection
-    ) -> MachineUpdateResult | NodeStateBeforeRestart:
+    async def _install_release(self, name: str, shell: MachineConnection) -> MachineUpdateResult | None:
         """Install the release next to the current one. Raises MachineFailed.
 
-        Return the final result, or the node's `NodeStateBeforeRestart` if it still has to be restarted.
+        Return the final result, or None if the node still has to be restarted.
         """
         wheel = self.wheel
         # `prepare` is idempotent, so it also completes an interrupted update.
@@ -158,7 +152,7 @@ class RollingUpdater:
         if not self.restart:
             detail = f"the node has {wheel.version} but is not ready: {status['reason']}; pass --restart to restart it"
             return self._report_result(name, UpdateOutcome.DOWN, detail)
-        return NodeStateBeforeRestart.RUNS if status["answers"] else NodeStateBeforeRestart.DOWN
+        return None
 
     def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
         """Check whether a node's readiness status shows that it runs the new release with its current settings."""
@@ -179,28 +173,21 @@ class RollingUpdater:
             return False
         return True
 
-    async def _wait_until_voter_restart_is_safe(self, voter: str) -> str:
-        """Wait until a voter can be restarted safely. Return an empty string, or the obstacle after a timeout."""
-        deadline = time.monotonic() + self.ready_s
-        while True:
-            try:
-                obstacle = explain_why_restart_is_unsafe(self.nodes[voter], await self.cluster.fetch_voter_states())
-            except MachineFailed as error:
-                obstacle = str(error)
-            if not obstacle or time.monotonic() > deadline:
-                return obstacle
-            await asyncio.sleep(POLL_INTERVAL_S)
-
-    async def _restart_or_roll_back(self, name: str, shell: MachineConnection) -> MachineUpdateResult:
+    async def _restart_or_roll_back(
+        self, guard: QuorumGuard, name: str, shell: MachineConnection
+    ) -> MachineUpdateResult:
         """Restart a node with the new release, and roll it back if it does not become ready."""
         wheel = self.wheel
         previous_release = ""
+        if await self._becomes_ready_without_restart(shell):
+            return self._report_result(name, UpdateOutcome.UNCHANGED, wheel.version)
         try:
-            if await self._becomes_ready_without_restart(shell):
-                return self._report_result(name, UpdateOutcome.UNCHANGED, wheel.version)
-            response = await shell.send_request("switch", release=wheel.release, restart=True)
-            previous_release = response["before"]
-            await self._verify_new_release(name, shell, wheel.version)
+            async with guard.supervise_node(name, shell, restarts=True):
+                response = await shell.send_request("switch", release=wheel.release, restart=True)
+                previous_release = response["before"]
+                await self._verify_new_release(name, shell, wheel.version)
+        except VoterRestartRefused:
+            raise
         except MachineFailed as error:
             return await self._roll_back(name, shell, previous_release, error)
         if previous_release == wheel.release:

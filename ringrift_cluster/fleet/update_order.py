@@ -1,4 +1,4 @@
-"""Plans a rolling update: which machines are skipped, the order of the others, and when a voter may restart."""
+"""Plans a rolling update: which machines are skipped, and the order of the others."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from dataclasses import dataclass, field
 
 from ringrift_cluster.fleet.inventory import has_ready_status, is_coordinator
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
-
-#: The state of a voter that has all committed entries.
-UP_TO_DATE_STATE = "voter"
 
 
 @dataclass(frozen=True)
@@ -60,17 +57,3 @@ def _find_reason_to_skip_machine(view: MachineView, only: Collection[str], skip:
 def find_unknown_machine_names(fleet: Fleet, names: Collection[str]) -> list[str]:
     """Return the names that do not match any machine in the inventory."""
     return sorted(set(names) - {view.name for view in fleet.machines})
-
-
-def explain_why_restart_is_unsafe(voter: str, states: Mapping[str, str]) -> str:
-    """Return the reason why a voter must not be restarted now, or an empty string if the others keep a majority.
-
-    `states` has the state of every voter. With only one or two voters, the majority is always lost. The restart is then
-    allowed if every other voter is up to date, and writes wait until the restart has finished.
-    """
-    others = sum(state == UP_TO_DATE_STATE for name, state in states.items() if name != voter)
-    majority = len(states) // 2 + 1
-    needed = majority if len(states) > 2 else len(states) - 1
-    if others >= needed:
-        return ""
-    return f"other voters that are up to date: {others} of {len(states) - 1}; the cluster needs {needed} to commit"

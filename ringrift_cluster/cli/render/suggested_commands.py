@@ -18,7 +18,7 @@ from ringrift_cluster.cli.render.styles import Styled
 from ringrift_cluster.compat.cli_names import standardize_command
 
 _QUOTED_COMMAND = r"(?<=`)ringrift-node [a-z][^`\n]*(?=`)"
-BARE_COMMAND = r"(?:^|(?<=^  )|(?<=^    )|(?<=: ))ringrift-node [a-z][^`\n]*$"
+BARE_COMMAND = r"(?:^|(?<=  )|(?<=: ))ringrift-node [a-z][^`\n]*$"
 
 _VOTER_INSTALLATIONS = ("fleet create", "fleet restore", "fleet add-voter", "fleet replace-voter")
 #: The options that are kept. Each scope lists the commands, or groups of commands, in which the option has the same

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.certificate_files import (
     get_certificate_and_key_paths,
@@ -17,9 +18,10 @@ from ringrift_cluster.fleet.certificate_files import (
     write_browser_ca_certificate,
 )
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
-from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.machines import select_named_or_all_machines
 from ringrift_cluster.fleet.on_machine import REVOCATION_LIST
+from ringrift_cluster.fleet.quorum import UP_TO_DATE_STATE, explain_why_stop_is_unsafe, list_voter_states
 from ringrift_cluster.fleet.runner import FleetReporter, MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
 from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
@@ -76,7 +78,7 @@ def _read_revocation_list_if_present(ca: Path) -> dict[str, bytes]:
 
 
 def renew_certificates(
-    cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str], ca_key: Path | None, days: int
+    cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str], ca_key: Path | None, days: int, *, force: bool
 ) -> bool:
     """Renew the certificates of the named machines, or of all machines. Return whether no machine failed."""
     cluster_files = require_cluster_directory(cluster, "`ringrift-node cluster certs renew`")
@@ -91,6 +93,10 @@ def renew_certificates(
     targets = select_named_or_all_machines(hosts, fleet)
     runner.validate_forget_host_key_options(targets, fleet if is_current else None)
     targets = runner.confirm_unknown_host_keys(targets)
+    reaches_voter = any(view.votes and view.name == target.name for view in fleet.machines for target in targets)
+    if is_current and reaches_voter and not force:
+        renewed_names = [target.name for target in targets] if hosts else []
+        require_quorum_without_revoked_voters(cluster.client, cluster_files, renewed_names)
     revoked_serials = read_revoked_serials(cluster_files.certs_dir)
     revocation_files = _read_revocation_list_if_present(cluster_files.ca_cert_path)
 
@@ -124,6 +130,32 @@ def renew_certificates(
     succeeded = runner.run_action(targets, renew_node_certificate)
     renew_browser_certificate(runner.reporter, cluster_files, authority)
     return len(succeeded) == len(targets)
+
+
+def require_quorum_without_revoked_voters(
+    client: Client, cluster_files: SavedClusterDirectory, renewed_names: Collection[str]
+) -> None:
+    """Abort if a voter that receives the revocation list would disconnect voters that the quorum needs."""
+    revoked_serials = read_revoked_serials(cluster_files.certs_dir)
+    if not revoked_serials:
+        return
+    try:
+        states = list_voter_states(client.voters())
+    except (Unreachable, Unavailable):
+        return  # The command must be able to repair a cluster that is down.
+    revoked_names = []
+    for name, state in states.items():
+        if state == UP_TO_DATE_STATE and name not in renewed_names:
+            with suppress(MachineFailed):  # The operator has no copy of this voter's certificate.
+                if int(_read_issued_certificate(cluster_files, name).serial, 16) in revoked_serials:
+                    revoked_names.append(name)
+    if revoked_names and (obstacle := explain_why_stop_is_unsafe(revoked_names, states)):
+        names = " ".join(dict.fromkeys([*revoked_names, *renewed_names]))
+        raise OperationAbortedError(
+            f"the revocation list would disconnect {', '.join(revoked_names)}, so {obstacle}. Issue new certificates "
+            f"with `ringrift-node fleet renew-certs {names}`, or give up the quorum with "
+            "`ringrift-node fleet renew-certs --force`. Nothing was changed."
+        )
 
 
 def ca_bundle_contains_certificate(bundle: str, certificate: bytes) -> bool:

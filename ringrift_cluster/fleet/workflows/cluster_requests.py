@@ -12,6 +12,7 @@ from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.ssh import MachineFailed
 from ringrift_cluster.protocol.tokens import NewToken
+from ringrift_cluster.protocol.voters import VoterList
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.cluster.tokens import node_token_name
 from statemachine.types import Scope
@@ -44,6 +45,14 @@ class AsyncClusterRequester:
                 if time.monotonic() > deadline:
                     raise MachineFailed(f"the cluster is not responding: {error}") from error
                 await asyncio.sleep(0.25)
+
+    async def fetch_voters(self) -> VoterList | None:
+        """Return the voters, or None if the cluster does not respond or rejects the request."""
+        try:
+            async with self._lock:
+                return await asyncio.to_thread(self._client.voters)
+        except ClientError:
+            return None
 
     async def fetch_voter_states(self) -> Mapping[str, str]:
         response = await self.send_with_retries(lambda client: client.voters())

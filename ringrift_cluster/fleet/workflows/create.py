@@ -37,7 +37,12 @@ from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import save_inventory
 from ringrift_cluster.fleet.ssh import build_ssh_target
 from ringrift_cluster.fleet.token_files import create_operator_token
-from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise, install_nodes, record_in_inventory
+from ringrift_cluster.fleet.workflows.install import (
+    get_wheel_or_raise,
+    install_nodes,
+    install_nodes_keeping_quorum,
+    record_in_inventory,
+)
 from ringrift_cluster.fleet.workflows.voter_lists import split_voter_entries
 from ringrift_cluster.protocol.fleet import MachineView
 from ringrift_cluster.security.certs import create_browser_ca_certificate
@@ -118,7 +123,7 @@ def deploy_new_cluster(
     installed: dict[str, InstallResult] = {}
     if pending:
         pending = runner.confirm_unknown_host_keys(pending)
-        installed = _install_voters(runner, plan, pending)
+        installed = _install_voters(runner, plan, pending, connect)
         _require_majority_of_voters_ready(plan, len(existing_names) + len(installed))
         cluster_files.save_api_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
     with connect() as client:
@@ -134,7 +139,7 @@ def deploy_new_cluster(
         page=cluster_files.read_api_addresses().partition(",")[0],
         browser_ca=str(cluster_files.browser_ca_cert_path),
         token_file=str(cluster_files.operator_token_path),
-        next=_suggest_install_command(runner, plan, users[0], inventory),
+        next=_suggest_install_command(users[0], inventory),
         missing=[target.name for target in pending if target.name not in installed],
         down=[name for name in existing_names if name in unreachable],
     )
@@ -161,22 +166,18 @@ def _require_majority_of_voters_ready(plan: NewClusterPlan, ready_count: int) ->
     )
 
 
-def _suggest_install_command(
-    runner: MachineRunner, plan: NewClusterPlan, user: str, used_names: Collection[str]
-) -> str:
-    """Return the command that adds a follower with the options of this cluster."""
+def _suggest_install_command(user: str, used_names: Collection[str]) -> str:
+    """Return the command that adds a follower."""
     name = next(f"gpu-{number}" for number in count(1) if f"gpu-{number}" not in used_names)
     login = f"{user}@ADDRESS".removeprefix("@")
-    words = ["ringrift-node", "fleet", "install", f"{name}={login}"]
-    if plan.extras:
-        words += ["--extra", plan.extras]
-    if runner.access.key_file:
-        words += ["--key-file", str(runner.access.key_file)]
-    return shlex.join(words)
+    return shlex.join(["ringrift-node", "fleet", "install", f"{name}={login}"])
 
 
 def _install_voters(
-    runner: MachineRunner, plan: NewClusterPlan, targets: Sequence[NamedMachine]
+    runner: MachineRunner,
+    plan: NewClusterPlan,
+    targets: Sequence[NamedMachine],
+    connect: Callable[[], AbstractContextManager[Client]],
 ) -> dict[str, InstallResult]:
     """Install voters and return those that are ready. A new cluster starts only if every installation succeeds."""
     cluster_files = plan.cluster_files
@@ -190,6 +191,10 @@ def _install_voters(
         specs[target.name] = InstallSpec(
             wheel, plan.voter_entries, plan.extras, plan.settings, files, creates_cluster=True
         )
+    if cluster_files.read_api_addresses():
+        # The cluster is running, and these voters may be part of it although the inventory lacks them.
+        with connect() as client:
+            return install_nodes_keeping_quorum(runner, client, targets, specs, None, {name: name for name in specs})
     prepared = install_nodes(runner, targets, specs, start=False)
     failed_names = [target.name for target in targets if target.name not in prepared]
     if failed_names and not is_resuming:

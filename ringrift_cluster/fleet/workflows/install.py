@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from msgspec import structs
 
@@ -13,10 +15,11 @@ from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbort
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install_node
 from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.fleet.machines import NamedMachine
+from ringrift_cluster.fleet.quorum import QuorumGuard
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.ssh import SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
-from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
+from ringrift_cluster.fleet.workflows.cluster_requests import AsyncClusterRequester, JoinTokenIssuer
 from ringrift_cluster.protocol.fleet import MachineChange
 from statemachine.feature_levels import MACHINE_INVENTORY
 
@@ -42,8 +45,51 @@ def install_nodes(
 ) -> dict[str, InstallResult]:
     """Install nodes, report each result, and return the successful ones.
 
-    Without `join_tokens`, no node receives a join token. If `start` is false, the nodes are only prepared.
+    Without `join_tokens`, no node receives a join token. If `start` is false, the nodes are only prepared. To include
+    voters of a running cluster, use `install_nodes_keeping_quorum`.
     """
+    return asyncio.run(_install_in_parallel(runner, targets, specs, join_tokens, start=start))
+
+
+def install_nodes_keeping_quorum(
+    runner: MachineRunner,
+    client: Client,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None,
+    voter_ids: Mapping[str, str],
+) -> dict[str, InstallResult]:
+    """Install nodes in the order of `QuorumGuard`, report each result, and return the successful ones.
+
+    A voter receives its settings only in its turn, so a setting that stops nodes from starting does not spread.
+    """
+    guard = QuorumGuard(
+        AsyncClusterRequester(client).fetch_voters, runner.make_ssh_connect_function(targets), voter_ids
+    )
+    installed: dict[str, InstallResult] = {}
+
+    async def install_group(names: Sequence[str]) -> None:
+        group = [target for target in targets if target.name in names]
+        # Voters that restart together wait for each other, so each needs its own connection.
+        group_runner = replace(runner, max_parallel=len(names)) if voter_ids.keys() & names else runner
+        installed.update(await _install_in_parallel(group_runner, group, specs, join_tokens, guard=guard))
+
+    for name in asyncio.run(guard.run_in_restart_order([target.name for target in targets], install_group)):
+        runner.report_machine_error(
+            name, f"the voter was not changed, because the command failed on {guard.failed_name}"
+        )
+    return installed
+
+
+async def _install_in_parallel(
+    runner: MachineRunner,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None,
+    *,
+    start: bool = True,
+    guard: QuorumGuard | None = None,
+) -> dict[str, InstallResult]:
     machines = {target.name: target.machine for target in targets}
 
     async def install_and_report(name: str, shell: SshMachineConnection) -> InstallResult:
@@ -51,15 +97,16 @@ def install_nodes(
             return await join_tokens.issue_if_needed(name, own_token) if join_tokens else ""
 
         report_progress = runner.make_progress_callback(name)
+        machine, spec = machines[name], specs[name]
         result = await install_node(
-            shell, name, machines[name], specs[name], runner.access, issue_join_token, report_progress, start=start
+            shell, name, machine, spec, runner.access, issue_join_token, report_progress, start=start, guard=guard
         )
         if start:
             text = f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"
             runner.reporter.report_result(result, text)
         return result
 
-    return runner.run_action(targets, install_and_report)
+    return await runner.run_action_async(targets, install_and_report)
 
 
 def record_in_inventory(

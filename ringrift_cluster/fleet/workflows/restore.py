@@ -1,20 +1,22 @@
 """Rebuilds a cluster from a backup over SSH.
 
-`begin_restore` restores the backup on one voter and can be repeated. `ClusterRestoreInProgress.finish` then adds the
-other nodes, and cannot be repeated, because a voter is running by then.
+`begin_restore` restores the backup on one voter and starts that voter. `ClusterRestoreInProgress.finish` then adds the
+other nodes. Both perform only the missing steps of an interrupted restore; see `restore_progress`.
 """
 
 from __future__ import annotations
 
 import re
-import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from msgspec import structs
+
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import Member, parse_member
+from ringrift_cluster.config.members import parse_member
 from ringrift_cluster.fleet.certificate_files import create_ca_files, write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import OperationAbortedError
@@ -33,10 +35,10 @@ from ringrift_cluster.fleet.workflows.certificates import (
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer, is_token_rejected
 from ringrift_cluster.fleet.workflows.install import install_nodes, record_in_inventory
 from ringrift_cluster.fleet.workflows.restore_plan import RestorePlan
+from ringrift_cluster.fleet.workflows.restore_progress import save_restore_progress
 from ringrift_cluster.fleet.workflows.voter_lists import (
     distribute_voter_list,
     fetch_voter_entries,
-    format_member_entry,
     save_voter_list,
 )
 from ringrift_cluster.fleet.workflows.voters import VoterInstaller, report_archived_raft_log
@@ -50,12 +52,14 @@ RETRY_S = 60.0
 
 @dataclass(frozen=True)
 class RestoredClusterSummary:
-    """The restored cluster. `absent` and `unchecked` are `absent` and `unchecked_voters` of the `RestorePlan`."""
+    """The restored cluster. See `RestorePlan.absent` and `RestoreProgress.unchecked_voters`."""
 
     cluster_id: str
     voters: list[str]
     absent: list[str]
     unchecked: list[str]
+    #: The nodes that could not be added. The restore is unfinished unless this list is empty.
+    failed: list[str]
 
 
 class ClusterRestoreInProgress:
@@ -65,14 +69,7 @@ class ClusterRestoreInProgress:
         self._installer = installer
         self._plan = plan
         self._first_result = first_result
-        self.first_voter_name = first_result.name
         self.root_token = installer.root_token
-        #: For each node that has not joined yet, the command with which the operator can add it.
-        self.remaining_commands: dict[str, str] = {}
-        for target, member in plan.voters[1:]:
-            self.remaining_commands[target.name] = _format_add_voter_command(target, member)
-        for target in plan.followers:
-            self.remaining_commands[target.name] = f"ringrift-node fleet install {target.format_as_argument()}"
 
     def finish(self, cluster: ClusterAccess) -> RestoredClusterSummary:
         """Add the other voters and reconnect the followers. `cluster` must use the root token. Raises FleetError."""
@@ -84,29 +81,40 @@ class ClusterRestoreInProgress:
             if not operator_token or is_token_rejected(cluster, operator_token):
                 create_operator_token(client, cluster_files)
             record_in_inventory(runner, client, [first_voter], {first_voter.name: self._first_result})
+            voter_entries = fetch_voter_entries(client)
             for target, member in other_voters:
+                if target.name in _list_voter_names(voter_entries):
+                    continue
                 try:
                     installer.install_and_promote(client, target, member)
-                    del self.remaining_commands[target.name]
                 except MachineFailed as error:
                     runner.report_machine_error(target.name, error)
-            voter_entries = fetch_voter_entries(client)
-            for name in self._reconnect_followers(cluster, client, voter_entries):
-                del self.remaining_commands[name]
+                voter_entries = fetch_voter_entries(client)
+                save_voter_list(cluster_files, voter_entries)
+            voter_names = _list_voter_names(voter_entries)
+            # The operator may have promoted a follower since an earlier run.
+            followers = [target for target in plan.followers if target.name not in voter_names]
+            ready_names = {*voter_names, *self._reconnect_followers(cluster, client, followers, voter_entries)}
             save_inventory(cluster_files, client.fleet())
             cluster_id = client.status().cluster_id
         save_voter_list(cluster_files, voter_entries)
-        joined_voters = [target for target, _ in plan.voters if target.name not in self.remaining_commands]
-        distribute_voter_list(runner, joined_voters, voter_entries)
+        machines = [*(target for target, _ in plan.voters), *plan.followers]
+        distribute_voter_list(runner, [target for target in machines if target.name in voter_names], voter_entries)
         renew_browser_certificate(runner.reporter, cluster_files, installer.authority)
-        voter_names = [parse_member(entry).id for entry in voter_entries]
-        return RestoredClusterSummary(cluster_id, voter_names, plan.absent, plan.unchecked_voters)
+        failed_names = [target.name for target in machines if target.name not in ready_names]
+        if not failed_names:
+            cluster_files.restore_progress_path.unlink(missing_ok=True)
+        return RestoredClusterSummary(
+            cluster_id, voter_names, plan.absent, plan.progress.unchecked_voters, failed_names
+        )
 
-    def _reconnect_followers(self, cluster: ClusterAccess, client: Client, voter_entries: tuple[str, ...]) -> list[str]:
+    def _reconnect_followers(
+        self, cluster: ClusterAccess, client: Client, followers: Sequence[NamedMachine], voter_entries: tuple[str, ...]
+    ) -> list[str]:
         """Start the followers with the new voter list and valid tokens. Return those that are ready."""
         installer, plan = self._installer, self._plan
         specs = {}
-        for target in plan.followers:
+        for target in followers:
             files = read_ca_and_revocation_list(installer.cluster_files.ca_cert_path)
             if target in plan.root_token_holders:
                 files["auth_token_file"] = installer.root_token.encode()
@@ -115,9 +123,13 @@ class ClusterRestoreInProgress:
                 installer.spec, cluster=voter_entries, extras="", settings=settings, files=files
             )
         join_tokens = JoinTokenIssuer(cluster, client, revokes=True)
-        installed = install_nodes(installer.runner, plan.followers, specs, join_tokens)
-        record_in_inventory(installer.runner, client, plan.followers, installed)
+        installed = install_nodes(installer.runner, followers, specs, join_tokens)
+        record_in_inventory(installer.runner, client, followers, installed)
         return list(installed)
+
+
+def _list_voter_names(entries: Sequence[str]) -> list[str]:
+    return [parse_member(entry).id for entry in entries]
 
 
 def begin_restore(
@@ -134,16 +146,32 @@ def begin_restore(
     if spec.keeps_release:
         _abort_if_node_release_is_too_old(plan)
     if not cluster_files.ca_cert_path.exists() and ca_key is None:
-        cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        save_restore_progress(cluster_files, plan.progress)
         create_ca_files(cluster_files.certs_dir)
         runner.reporter.report_notice(f"created a new CA, because {cluster_files.ca_cert_path} does not exist")
     authority = read_authority_key_pair(cluster_files, ca_key)
     root_token = _find_or_create_root_token(runner, cluster_files, plan)
     installer = VoterInstaller(runner, cluster_files, authority, root_token, spec)
-    result = _restore_first_voter(installer, plan, backup_path)
-    first_voter, member = plan.voters[0]
-    runner.report_machine_result(first_voter.name, f"restored {backup_name}", restored=backup_name)
-    save_voter_list(cluster_files, [format_member_entry(member)])
+    save_restore_progress(cluster_files, plan.progress)
+    first_voter, _ = plan.voters[0]
+    installation = plan.installations[first_voter.name]
+    is_running = plan.is_restored and installation["running"]
+    release = installation["release"] if is_running else _prepare_first_voter(installer, plan)
+    if plan.is_restored:
+        runner.reporter.report_notice(f"continuing an unfinished restore; {first_voter.name} keeps its restored log")
+    else:
+        _restore_backup_on_first_voter(runner, plan, backup_path, release)
+        runner.report_machine_result(first_voter.name, f"restored {backup_name}", restored=backup_name)
+    if plan.progress.may_have_new_writes:
+        # The first voter needs these voters for its quorum.
+        machines = [*(target for target, _ in plan.voters[1:]), *plan.followers]
+        voters = [target for target in machines if plan.installations[target.name]["has_raft_log"]]
+        runner.broadcast_request(voters, "start")
+    else:
+        cleared_names = [first_voter.name, *_stop_old_nodes(runner, plan)]
+        save_voter_list(cluster_files, plan.progress.voters[:1])
+        save_restore_progress(cluster_files, structs.replace(plan.progress, cleared_names=cleared_names))
+    result = _start_first_voter(installer, plan, release, is_running=is_running)
     return ClusterRestoreInProgress(installer, plan, result)
 
 
@@ -156,11 +184,6 @@ def _abort_if_node_release_is_too_old(plan: RestorePlan) -> None:
             f"a release before 0.4.0 is installed on {', '.join(outdated)}, and would delete the models and games that"
             " are newer than the backup; pass a newer release with --to. Nothing was changed."
         )
-
-
-def _format_add_voter_command(target: NamedMachine, member: Member) -> str:
-    options = ("--address", member.host, "--set", f"port={member.port}", "--set", f"raft_port={member.raft_port}")
-    return f"ringrift-node fleet add-voter {target.format_as_argument()} {shlex.join(options)}"
 
 
 def _find_or_create_root_token(runner: MachineRunner, cluster_files: SavedClusterDirectory, plan: RestorePlan) -> str:
@@ -176,15 +199,20 @@ def _find_or_create_root_token(runner: MachineRunner, cluster_files: SavedCluste
     return token
 
 
-def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, backup_path: Path) -> InstallResult:
-    """Restore the backup on the first voter, stop the other nodes, and start that voter."""
-    runner = installer.runner
+def _prepare_first_voter(installer: VoterInstaller, plan: RestorePlan) -> str:
+    """Install the first voter's release and settings without starting the node. Return the release."""
     first_voter, member = plan.voters[0]
-    voter_entry = format_member_entry(member)
     try:
-        result = installer.install_node(first_voter, member, [voter_entry], start=False)
+        return installer.install_node(first_voter, member, plan.progress.voters[:1], start=False).release
     except MachineFailed as error:
-        raise OperationAbortedError(f"{first_voter.name}: {error}; the backup was not restored.") from error
+        raise OperationAbortedError(
+            f"{first_voter.name}: {error}; fix the error and run this command again."
+        ) from error
+
+
+def _restore_backup_on_first_voter(runner: MachineRunner, plan: RestorePlan, backup_path: Path, release: str) -> None:
+    first_voter, _ = plan.voters[0]
+    progress = plan.progress
 
     async def upload_and_restore(name: str, shell: SshMachineConnection) -> Any:
         size = backup_path.stat().st_size
@@ -193,28 +221,47 @@ def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, backup_pa
                 if offset:
                     runner.reporter.report_upload_progress(name, offset, size)
                 await shell.send_request("upload", {"part": file.read(PART_BYTES)}, offset=offset, size=size)
-        return await shell.send_request("restore", release=result.release, voter=voter_entry)
+        return await shell.send_request(
+            "restore", release=release, voter=progress.voters[0], restore_id=progress.restore_id
+        )
 
     responses = runner.run_action([first_voter], upload_and_restore)
     if not responses:
         raise OperationAbortedError("the backup was not restored; fix the error above and run this command again.")
-    other_machines = [*(target for target, _ in plan.voters[1:]), *plan.followers]
-    responses |= runner.broadcast_request(other_machines, "stop", archive_log=True)
+    report_archived_raft_log(runner, first_voter.name, responses[first_voter.name])
+
+
+def _stop_old_nodes(runner: MachineRunner, plan: RestorePlan) -> list[str]:
+    """Stop all nodes but the first voter, and move their Raft logs aside. Return the names of their machines."""
+    machines = [*(target for target, _ in plan.voters[1:]), *plan.followers]
+    responses = runner.broadcast_request(machines, "stop", archive_log=True)
     for name, response in responses.items():
         report_archived_raft_log(runner, name, response)
-    for target in other_machines:
+    for target in machines:
         if target.name not in responses and plan.installations[target.name]["has_raft_log"]:
             raise OperationAbortedError(
-                "an old Raft log is still in place; run this command again with --replace-logs."
+                f"the old Raft log of {target.name} is still in place; fix the error above and run this command again."
             )
+    return [target.name for target in machines]
 
-    async def start_voter(name: str, shell: SshMachineConnection) -> None:
-        await shell.send_request("switch", release=result.release, restart=True)
+
+def _start_first_voter(
+    installer: VoterInstaller, plan: RestorePlan, release: str, *, is_running: bool
+) -> InstallResult:
+    """Start the restored voter unless it is running, and wait until it is ready."""
+    runner = installer.runner
+    first_voter, _ = plan.voters[0]
+
+    async def start_voter(name: str, shell: SshMachineConnection) -> InstallResult:
+        if not is_running:
+            await shell.send_request("switch", release=release, restart=True)
         await wait_until_node_ready(shell, installer.spec.ready_s, runner.make_progress_callback(name))
+        return InstallResult(name, release, "", plan.installations[name]["folder"], 0.0, shell.user)
 
-    if not runner.run_action([first_voter], start_voter):
+    results = runner.run_action([first_voter], start_voter)
+    if not results:
         raise OperationAbortedError(
-            f"the restored voter is not ready; fix the error above, run `ringrift-node fleet stop "
-            f"{first_voter.format_as_argument()}`, and run this command again with --replace-logs."
+            "the restored voter is not ready; fix the error above and run this command again. To change its settings, "
+            f"first run `ringrift-node fleet stop {first_voter.format_as_argument()} --force`."
         )
-    return result
+    return results[first_voter.name]

@@ -25,8 +25,9 @@ def format_member_entry(member: Member) -> str:
 
 
 def fetch_voter_entries(client: Client) -> tuple[str, ...]:
-    """Return the entries of the current voters."""
-    return tuple(format_voter_entry(row.node_id, row.address, row.raft_address) for row in client.voters().voters)
+    """Return the entries of the current voters. A node that is still being added has no Raft address yet."""
+    rows = [row for row in client.voters().voters if row.raft_address]
+    return tuple(format_voter_entry(row.node_id, row.address, row.raft_address) for row in rows)
 
 
 def parse_configured_voters(installations: Iterable[Mapping[str, Any]]) -> list[Member]:

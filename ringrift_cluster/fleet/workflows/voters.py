@@ -32,10 +32,10 @@ from ringrift_cluster.fleet.machines import (
     resolve_machine_arguments,
 )
 from ringrift_cluster.fleet.on_machine import read_optional_text
+from ringrift_cluster.fleet.quorum import ELECTION_WAIT_S, UP_TO_DATE_STATE
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.fleet.ssh import MachineFailed, build_ssh_target
-from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE
 from ringrift_cluster.fleet.workflows.certificates import (
     ca_bundle_contains_certificate,
     read_authority_key_pair,
@@ -57,8 +57,6 @@ from ringrift_cluster.security.certs import KeyPair
 
 #: How long a promotion is retried. A node on a new machine joins only after its predecessor has become suspect.
 PROMOTION_RETRY_S = 120.0
-#: How long a change waits for a leader. An election is likely if the voter that is being replaced was the leader.
-ELECTION_WAIT_S = 10.0
 
 
 @dataclass(frozen=True)

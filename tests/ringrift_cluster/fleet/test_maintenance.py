@@ -109,7 +109,7 @@ def test_a_failed_restore_leaves_the_raft_log_in_place(node: NodeMaintenanceHand
     python.write_text("#!/bin/sh\nexit 2")
     python.chmod(0o755)
     with pytest.raises(node_service.ServiceFailed):
-        node.restore_uploaded_backup({}, "1", "n=127.0.0.1:1")
+        node.restore_uploaded_backup({}, "1", "n=127.0.0.1:1", "restore-id")
     assert (node.folder / "data/raft/journal.db").exists()
     assert not backup.exists()
 

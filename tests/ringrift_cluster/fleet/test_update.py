@@ -13,6 +13,7 @@ from ringrift_cluster.fleet.ssh import MachineFailed
 from ringrift_cluster.fleet.update import RollingUpdater, UpdateOutcome
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
+from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from statemachine.settings import Machine, Rented
 
 NEW = Wheel("ringrift_cluster-9.0-py3-none-any.whl", b"")
@@ -48,23 +49,6 @@ def test_followers_go_first_the_leader_last_and_each_that_is_left_out_has_a_reas
     assert update_order.find_unknown_machine_names(FLEET, ["f1", "f9"]) == ["f9"]
 
 
-@pytest.mark.parametrize(
-    ("states", "may"),
-    [
-        ({"a": "voter", "b": "voter", "c": "voter"}, True),
-        ({"a": "voter", "b": "voter", "c": "silent"}, False),
-        ({"a": "voter", "b": "catching up", "c": "voter"}, False),
-        ({"a": "silent", "b": "voter", "c": "voter"}, True),
-        ({"a": "voter", "b": "voter", "c": "voter", "d": "voter", "e": "silent"}, True),
-        ({"a": "voter"}, True),
-        ({"a": "voter", "b": "voter"}, True),
-        ({"a": "voter", "b": "silent"}, False),
-    ],
-)
-def test_a_voter_is_restarted_only_while_the_others_have_a_majority(states, may):
-    assert (update_order.explain_why_restart_is_unsafe("a", states) == "") is may
-
-
 class Site:
     """Simulated machines and the cluster formed by their nodes."""
 
@@ -89,6 +73,12 @@ class Site:
 
     async def fetch_voter_states(self) -> Mapping[str, str]:
         return {name: "silent" if name in self.down else "voter" for name in ("v1", "v2", "v3")}
+
+    async def fetch_voters(self) -> VoterList:
+        states = await self.fetch_voter_states()
+        rows = [VoterRow(name, "", "", "", "voter", state, 0, 0, 0) for name, state in states.items()]
+        running = [name for name in states if name not in self.down]
+        return VoterList(rows, 1, running[0] if len(running) > 1 else None)
 
     async def fetch_node_release(self, node: str) -> str:
         return self.running[node].partition("-")[0]
@@ -121,7 +111,7 @@ class Connection:
             works = name not in site.down
             reason = "" if works else "no module"
             settings = {"release": site.running[name], "changed": name in site.changed}
-            return {"ready": works, "reason": reason, "pid": 1, "answers": works, **settings}
+            return {"ready": works, "reason": reason, "pid": int(works), "answers": works, **settings}
         return {"lines": ["ModuleNotFoundError"]}
 
     async def close(self) -> None:

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from click.exceptions import Exit
+from msgspec.structs import replace
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.commands.fleet.node_options import parse_node_settings
@@ -20,6 +21,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
 )
 from ringrift_cluster.cli.render.output import emit
+from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.config.members import SettingsError
@@ -53,7 +55,7 @@ def run_create_command(
         cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
     except KeyboardInterrupt:
         raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
-    emit(cluster, as_json, format_created_cluster)
+    emit(replace(cluster, next=add_given_options(cluster.next)), as_json, format_created_cluster)
     if cluster.missing:
         raise Exit(EXIT_REFUSED)
 

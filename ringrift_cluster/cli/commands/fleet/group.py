@@ -233,6 +233,7 @@ def install_nodes_over_ssh(
     """Install and start nodes over SSH. Waits until the nodes are ready. The command is safe to repeat.
 
     An installed node keeps its release unless --to is given, and gets a new token if the cluster rejects its token.
+    Voters restart one at a time, the leader last, and only while the other voters have a quorum.
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
@@ -341,9 +342,11 @@ def terminate_cloud_machine(
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
-    call.emit(
-        {"ending": machine}, lambda _: [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
-    )
+    lines = [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
+    if view.votes:
+        node = view.node_id or machine
+        lines.append(f"! {node} is a voter, and is kept until you run `ringrift-node cluster voters remove {node}`")
+    call.emit({"ending": machine}, lambda _: lines)
 
 
 def describe_when_machine_terminates(policy: Autoscaling) -> str:

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import replace
 
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.fleet.node_options import parse_node_settings, read_setting_files
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, CliContext
+from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
 from ringrift_cluster.config.members import SettingsError, is_loopback, parse_member
-from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, VotersUnreachableError
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.machines import NamedMachine, reject_duplicate_names, resolve_machine
+from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.runner import MachineRunner
-from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
+from ringrift_cluster.fleet.saved_inventory import fetch_inventory, read_saved_inventory, save_inventory
+from ringrift_cluster.fleet.workflows.certificates import require_quorum_without_revoked_voters
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
-from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise, install_nodes, record_in_inventory
+from ringrift_cluster.fleet.workflows.install import (
+    get_wheel_or_raise,
+    install_nodes_keeping_quorum,
+    record_in_inventory,
+)
 from ringrift_cluster.fleet.workflows.voter_lists import fetch_voter_entries, split_voter_entries
 from ringrift_cluster.protocol.fleet import Fleet
 
@@ -40,8 +48,9 @@ def run_install_command(
         # The default address may belong to a different cluster than the one being created.
         call = replace(call, api=",".join(parse_member(voter).address for voter in voters))
     with call.connect() as client:
-        fleet = Fleet([], []) if voters else fetch_inventory(call, client)
-        voters = voters or fetch_voter_entries(client)
+        fleet = Fleet([], [])
+        if not voters:
+            fleet, voters = _fetch_inventory_and_voters(call, client, hosts)
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
             reject_duplicate_names(targets)
@@ -55,11 +64,15 @@ def run_install_command(
         except (ValueError, SettingsError, OSError) as error:
             raise InvalidFleetInputError.from_error(error) from error
         targets = runner.confirm_unknown_host_keys(targets)
+        voter_ids = _identify_voters(client, fleet, voters)
+        if call.saved_cluster and any(target.name in voter_ids for target in targets):
+            require_quorum_without_revoked_voters(client, call.saved_cluster, renewed_names=())
         uses_tokens = call.token is not None or call.token_file_path is not None
         join_tokens = JoinTokenIssuer(call, client) if uses_tokens else None
-        installed = install_nodes(runner, targets, specs, join_tokens)
-        record_in_inventory(runner, client, targets, installed)
-        save_inventory(call.saved_cluster, client.fleet())
+        installed = install_nodes_keeping_quorum(runner, client, targets, specs, join_tokens, voter_ids)
+        if installed:
+            record_in_inventory(runner, client, targets, installed)
+            save_inventory(call.saved_cluster, client.fleet())
     names_with_other_release = [name for name, result in installed.items() if result.release != wheel.release]
     if names_with_other_release and not to:
         runner.reporter.report_notice(
@@ -68,6 +81,29 @@ def run_install_command(
         )
     if len(installed) < len(targets):
         raise Exit(EXIT_REFUSED)
+
+
+def _fetch_inventory_and_voters(call: CliContext, client: Client, hosts: list[str]) -> tuple[Fleet, tuple[str, ...]]:
+    """Return the inventory and the voter list. To repair voters while the cluster is down, use the saved copies."""
+    try:
+        return fetch_inventory(call, client), fetch_voter_entries(client)
+    except VotersUnreachableError:
+        if call.saved_cluster is None:
+            raise
+        entries = tuple(read_optional_text(call.saved_cluster.voter_list_path).split())
+        if {entry.partition("=")[0] for entry in entries}.isdisjoint(host.partition("=")[0] for host in hosts):
+            raise
+        return read_saved_inventory(call.saved_cluster), entries
+
+
+def _identify_voters(client: Client, fleet: Fleet, entries: tuple[str, ...]) -> dict[str, str]:
+    """Return the node ID of each machine that has a voter."""
+    names = [parse_member(entry).id for entry in entries]
+    if not fleet.machines:
+        with suppress(ClientError):  # The list in --cluster may be outdated, or for a cluster that is not running.
+            names += [row.node_id for row in client.voters().voters]
+    voter_ids = {view.name: view.node_id or view.name for view in fleet.machines if view.votes}
+    return {name: name for name in names} | voter_ids
 
 
 def _is_default_api_address(api: str) -> bool:

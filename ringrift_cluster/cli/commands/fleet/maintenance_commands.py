@@ -13,6 +13,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 
 _TARGET = "name from the inventory, or an SSH target as [NAME=][USER@]ADDRESS[:PORT]"
 Hosts = Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}. Default: all.")]
+Force = Annotated[bool, Option("--force", help="Proceed even if the cluster loses its quorum.")]
 Address = Annotated[
     str, Option(help="Host name or IP address at which the other voters reach the new voter. Default: its SSH address.")
 ]
@@ -40,14 +41,18 @@ def stop_running_nodes(
     call: CliContext,
     hosts: Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}.")] = None,
     all_: Annotated[bool, Option("--all", help="Stop every node, and therefore the cluster.")] = False,
+    force: Force = False,
 ) -> None:
-    """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire."""
+    """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire.
+
+    The command refuses to stop voters that the quorum needs, unless you name every voter or pass --all or --force.
+    """
     from ringrift_cluster.fleet.workflows.start_stop import stop_nodes
 
     if bool(hosts) == all_:
         raise fail("specify either the machines to stop or --all.", EXIT_USAGE)
     runner = ssh.build_runner(as_json=call.as_json)
-    if not stop_nodes(call, runner, hosts or []):
+    if not stop_nodes(call, runner, hosts or [], force=force):
         raise Exit(EXIT_REFUSED)
 
 
@@ -103,6 +108,7 @@ def renew_certs(
     hosts: Hosts = None,
     ca_key: CaKey = None,
     days: Annotated[int, Option(help="Validity period in days. Browsers accept at most 825.", min=1, max=36_500)] = 825,
+    force: Force = False,
 ) -> None:
     """Renew the node and browser certificates. The command also distributes the revocation list.
 
@@ -112,7 +118,7 @@ def renew_certs(
     from ringrift_cluster.fleet.workflows.certificates import renew_certificates
 
     runner = ssh.build_runner(as_json=call.as_json)
-    if not renew_certificates(call, runner, hosts or [], ca_key, days):
+    if not renew_certificates(call, runner, hosts or [], ca_key, days, force=force):
         raise Exit(EXIT_REFUSED)
 
 
@@ -132,6 +138,9 @@ def restore_cluster_from_backup(
             "--replace-logs", help="Move the Raft logs of stopped voters aside, even if they are newer than the backup."
         ),
     ] = False,
+    start_over: Annotated[
+        bool, Option("--start-over", help="Do not continue an unfinished restore of this backup; start a new one.")
+    ] = False,
     ca_key: CaKey = None,
     to: FirstRelease = "",
     extra: Extra = "",
@@ -140,8 +149,10 @@ def restore_cluster_from_backup(
 ) -> None:
     """Restore a cluster from a backup over SSH. Its followers are reconnected.
 
-    The command changes nothing while an old voter responds. The exit code is 0 if all voters and all reachable
-    followers are ready, and 1 otherwise.
+    The command changes nothing while an old voter responds. After an interruption or a failure, run it again: it
+    continues, and keeps the data of the restored cluster.
+
+    The exit code is 0 if all voters and all reachable followers are ready, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.backup_input import open_backup
     from ringrift_cluster.cli.commands.fleet.node_options import build_voter_install_spec
@@ -151,7 +162,14 @@ def restore_cluster_from_backup(
     spec = build_voter_install_spec(to, extra, set_ or [])
     with open_backup(file) as backup:
         run_restore_command(
-            runner, backup, hosts or [], voter_addresses=cluster, replace_logs=replace_logs, ca_key=ca_key, spec=spec
+            runner,
+            backup,
+            hosts or [],
+            voter_addresses=cluster,
+            replace_logs=replace_logs,
+            start_over=start_over,
+            ca_key=ca_key,
+            spec=spec,
         )
 
 

@@ -24,29 +24,40 @@ def run_restore_command(
     *,
     voter_addresses: str,
     replace_logs: bool,
+    start_over: bool,
     ca_key: Path | None,
     spec: InstallSpec,
 ) -> None:
     """Restore a backup and reconnect the nodes. Exit with code 1 if the restore is refused or a node fails."""
     cluster_files = SavedClusterDirectory.for_current_user()
     _warn_about_missing_artifacts(backup)
-    state = backup.contents.machine.state
-    plan = plan_restore(runner, cluster_files, state, hosts, voter_addresses, spec.settings, replace_logs=replace_logs)
-    restore = begin_restore(
-        runner, cluster_files, plan, spec, backup_path=backup.path, backup_name=backup.name, ca_key=ca_key
+    plan = plan_restore(
+        runner,
+        cluster_files,
+        backup.contents,
+        hosts,
+        voter_addresses,
+        spec.settings,
+        replace_logs=replace_logs,
+        start_over=start_over,
     )
+    is_finished = False
     try:
-        # An error is printed here, so that it precedes the remaining commands.
+        # An error is printed here, so that it precedes the advice.
         with exit_on_fleet_error():
+            restore = begin_restore(
+                runner, cluster_files, plan, spec, backup_path=backup.path, backup_name=backup.name, ca_key=ca_key
+            )
             summary = restore.finish(CliContext(cluster_files.read_api_addresses(), token=restore.root_token))
+        runner.reporter.report_result(summary, "\n".join(_format_restore_summary(summary)))
+        is_finished = not summary.failed
     except KeyboardInterrupt:
         raise Exit(EXIT_INTERRUPTED) from None
     finally:
-        if restore.remaining_commands:
-            heading = f"{restore.first_voter_name} is restored; to finish, run:"
-            print_text("\n    ".join([heading, *restore.remaining_commands.values()]), err=True)
-    runner.reporter.report_result(summary, "\n".join(_format_restore_summary(summary)))
-    if restore.remaining_commands:
+        if not is_finished and cluster_files.restore_progress_path.exists():
+            repetition = "this command again without --start-over" if start_over else "the same command again"
+            print_text(f"the restore is unfinished; to continue it, run {repetition}", err=True)
+    if not is_finished:
         raise Exit(EXIT_REFUSED)
 
 
@@ -61,6 +72,8 @@ def _warn_about_missing_artifacts(backup: VerifiedBackup) -> None:
 
 def _format_restore_summary(summary: RestoredClusterSummary) -> Iterator[str]:
     yield f"cluster {summary.cluster_id} is running; voters: {', '.join(summary.voters)}"
+    if summary.failed:
+        yield f"! not ready: {', '.join(summary.failed)}; see the errors above"
     if summary.absent:
         yield (
             f"not reconnected: {', '.join(summary.absent)}; run `ringrift-node fleet install NAME` for a machine that "

@@ -43,7 +43,7 @@ class ReadyNodeShell:
             return installation | machine
         if op == "start":
             return {"started": True, "release": WHEEL.release}
-        return {"ready": True, "answers": True, "changed": False, "release": WHEEL.release}
+        return {"ready": True, "answers": True, "pid": 0, "changed": False, "release": WHEEL.release}
 
     async def close(self) -> None:
         pass

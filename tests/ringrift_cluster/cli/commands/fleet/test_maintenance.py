@@ -26,7 +26,7 @@ from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.fleet.options import SshOptions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.fleet import maintenance, saved_inventory
+from ringrift_cluster.fleet import maintenance, quorum, saved_inventory
 from ringrift_cluster.fleet.certificate_files import create_ca_files, issue_node_certificate
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine, resolve_machine_arguments
@@ -115,7 +115,7 @@ class Site:
         state = self.voter.machine.state
         before = (dict(state.peers), dict(state.settings), dict(state.tokens))
         output = self.run("fleet", *words, code=code)
-        assert {op for _, op in self.requests} <= {"inspect", "probe"}
+        assert {op for _, op in self.requests} <= {"inspect", "probe", "ready"}
         assert (dict(state.peers), dict(state.settings), dict(state.tokens)) == before
         return output
 
@@ -137,7 +137,8 @@ class LocalShell:
     async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         self.site.requests.append((self.name, op))
         if op == "ready":
-            return {"ready": True}
+            is_running = self.name in self.site.running
+            return {"ready": is_running, "pid": int(is_running)}
         if op == "stop" and self.name in self.site.voter.machine.state.peers:
             self.site.voter.commit_commands(LeavePeer(self.name, 1))
         try:
@@ -213,8 +214,26 @@ def test_start_uses_the_saved_inventory_and_starts_all_voters_before_it_waits(si
     site.own.inventory_path.write_text("corrupt")
     site.refuses("start", code=2)
     site.refuses("stop", code=2)
-    site.run("fleet", "stop", "a=me@127.0.0.1")
+    site.run("fleet", "stop", "a=me@127.0.0.1", "--force")
     assert site.running == {"b", "gpu-1"}
+
+
+def test_stop_gives_up_the_quorum_only_on_request(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(quorum, "QUORUM_WAIT_S", 0.0)
+    site.running.update(NAMES)
+    assert "--force" in site.refuses("stop", "gpu-1", "b", "c")
+    for arguments in (("b", "gpu-1"), ("b", "c", "--force"), ("a", "b", "c"), ("--all",)):
+        site.running.update(NAMES)
+        site.run("fleet", "stop", *arguments)
+        assert "b" not in site.running
+
+
+def test_a_revocation_list_is_not_distributed_if_that_costs_the_quorum(site: Site) -> None:
+    for name in "bc":
+        site.run("certs", "revoke", name, "--dir", str(site.own.certs_dir))
+    assert "renew-certs b c" in site.refuses("renew-certs")
+    site.run("fleet", "renew-certs", "a", "--force")
+    site.run("fleet", "renew-certs", "b", "c")
 
 
 @NEEDS_PROC
@@ -328,7 +347,7 @@ def test_restore_refuses_raft_logs_and_unsuitable_machines(site: Site) -> None:
     site.make_foreign("b")
     assert "another cluster" in site.refuses("restore", backup, "--replace-logs")
     site.unreachable.add("a")
-    assert "a is unreachable" in site.refuses("restore", backup, "--replace-logs")
+    assert "log in to a" in site.refuses("restore", backup, "--replace-logs")
 
 
 def test_restore_reads_a_compressed_backup_unless_it_is_truncated(site: Site) -> None:
@@ -346,11 +365,11 @@ def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: 
     site.unreachable.add("c")
     runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
-        state = backup.contents.machine.state
-    plan = restore_plan.plan_restore(runner, site.own, state, ["a"], "", {}, replace_logs=True)
+        contents = backup.contents
+    plan = restore_plan.plan_restore(runner, site.own, contents, ["a"], "", {}, replace_logs=True)
     assert [(target.name, member.port) for target, member in plan.voters] == [("a", site.ports["a"])]
     assert [target.name for target in plan.followers] == ["b"]
-    assert (plan.absent, plan.unchecked_voters) == (["c", "gpu-1"], ["c"])
+    assert (plan.absent, plan.progress.unchecked_voters) == (["c", "gpu-1"], ["c"])
 
 
 def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None:
@@ -361,8 +380,8 @@ def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None
         )
     runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
-        state = backup.contents.machine.state
-    plan = restore_plan.plan_restore(runner, site.own, state, ["a"], "", {}, replace_logs=True)
+        contents = backup.contents
+    plan = restore_plan.plan_restore(runner, site.own, contents, ["a"], "", {}, replace_logs=True)
     assert [target.name for target in plan.root_token_holders] == ["b"]
     assert restore._find_or_create_root_token(runner, site.own, plan) == "token-of-b"
     assert ("gpu-1", "root_token") not in site.requests
