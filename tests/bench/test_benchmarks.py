@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, releases, small_files
+from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, large_files, releases, small_files
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
@@ -84,6 +84,15 @@ def test_the_small_file_benchmark_compares_both_releases(monkeypatch: pytest.Mon
     with releases.unpack_baseline() as baseline:
         rows = small_files.compare_releases(baseline, file_count=20, rounds=1, limit_s=10.0)
     assert len(rows) >= 6
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+@pytest.mark.skipif(not Path("/proc/self/clear_refs").exists(), reason="the peak memory is read from Linux's /proc")
+def test_the_large_files_benchmark_runs_all_operations() -> None:
+    baseline_rounds, current_rounds = large_files.main(["--mib", "9", "--rounds", "1"]).values()
+    assert {"fetch", "push"} <= baseline_rounds[0].operations.keys()
+    assert {"push", "job directory", "cluster restore", "checkpoint"} <= current_rounds[0].operations.keys()
 
 
 class _Lent:
