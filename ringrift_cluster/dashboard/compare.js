@@ -29,7 +29,7 @@ function modelCard(row, param, listedRows, className) {
     h("header", null, h("h2", null, modelLink(row.digest, row.name), modelBadges(row)),
       h("select", { name: param, "aria-label": `Replace ${row.name}`, controlled: true, onchange: ({ target }) => setParams({ [param]: target.value }) },
         options.map(({ digest, name }) => h("option", { value: digest, selected: digest === row.digest }, name)))),
-    keyFigures([ratingFigure(row), ["Parent", row.parent ? modelLink(row.parent, row.parent_name) : "none", `created ${ago(row.created_at_ms)}`]]),
+    keyFigures([ratingFigure(row), ["Parent", row.parent ? modelLink(row.parent, row.parent_name) : "none"], ["Created", ago(row.created_at_ms) || "–"]]),
     h("div", { class: "actions" }, modelActions(row)));
 }
 

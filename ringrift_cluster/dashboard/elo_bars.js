@@ -17,7 +17,7 @@ function buildScale(values, formatTick, minSpan) {
   const power = 10 ** Math.floor(Math.log10((to - from) / MAX_TICKS));
   const step = [1, 2, 5, 10].map((factor) => factor * power).find((candidate) => (to - from) / candidate <= MAX_TICKS);
   const ticks = [];
-  for (let count = Math.ceil(from / step); count * step <= to; count += 1) ticks.push(count * step);
+  for (let count = Math.ceil(from / step); count * step <= to; count += 1) ticks.push(count * step || 0); // avoids "-0"
   return { ticks, formatTick, position: (value) => percent((value - from) / (to - from)) };
 }
 
@@ -40,6 +40,7 @@ export const scaleAxis = ({ ticks, position, formatTick }) => svg("svg", { class
   ticks.map((tick) => svg("text", { x: position(tick), y: 12, "text-anchor": "middle" }, formatTick(tick))));
 
 const gridLines = ({ ticks, position }) => ticks.map((tick) => rule(tick ? "tick" : "tick origin", position(tick), position(tick), 0, "100%"));
+export const emptyBar = (scale) => svg("svg", { class: "elo-bar", "aria-hidden": "true" }, gridLines(scale));
 const arrowHead = (x, direction) => svg("svg", { class: "arrow", x, y: "50%" }, svg("path", { d: `M${-7 * direction} -6L${2 * direction} 0L${-7 * direction} 6Z` }));
 
 /** Draw an Elo difference and its confidence interval. An open end of the interval is an arrow. */
@@ -68,7 +69,8 @@ export function llrBar(sprt) {
   const position = (value) => percent((value - sprt.lower) / (sprt.upper - sprt.lower));
   return bar(`log-likelihood ratio and bounds: ${signed(sprt.llr, 2)} ${formatBounds(sprt)}`,
     rule("range", 0, "100%", "50%"),
-    svg("g", { class: sprt.llr < 0 ? "behind" : "ahead" }, rule("progress", position(0), position(sprt.llr), "50%")),
+    // The ratio of a two-sided test rises whichever player is stronger.
+    svg("g", { class: sprt.method === "two-sided" ? "even" : sprt.llr < 0 ? "behind" : "ahead" }, rule("progress", position(0), position(sprt.llr), "50%")),
     rule("tick origin", position(0), position(0), "15%", "85%"));
 }
 

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { setParams, withParams } from "./address.js";
 import { parentGame } from "./branch_groups.js";
-import { formatScore, keyFigures, ratingBar, ratingScale, scaleAxis } from "./elo_bars.js";
+import { emptyBar, formatScore, keyFigures, ratingBar, ratingScale, scaleAxis } from "./elo_bars.js";
 import { UNANCHORED_NOTE, compareAddress, modelActions, modelLink, modelTags, modelsAddress, ratingFigure, readModelRows, statusBadge } from "./model_widgets.js";
 import { hasScope, readCached, store } from "./polling.js";
 import { testAddress } from "./test_table.js";
@@ -75,7 +75,7 @@ function buildColumns(rows, selected) {
     { title: "Verdict", cell: (row) => h("span", { class: "badges" }, statusBadge(row), modelTags(row)) },
     { title: "Parent", cell: (row) => (row.parent ? modelLink(row.parent, row.parent_name) : "–") },
     { title: "Elo (95 % CI)", sort: "elo", numeric: true, cell: ratingCell },
-    scale && { title: [h("span", { class: "unseen" }, "Interval"), scaleAxis(scale)], optional: true, cell: (row) => isOnScale(row) && ratingBar(row.rating, scale, row.status) },
+    scale && { title: [h("span", { class: "unseen" }, "Interval"), scaleAxis(scale)], optional: true, cell: (row) => (isOnScale(row) ? ratingBar(row.rating, scale, row.status) : emptyBar(scale)) },
     { title: "Gating test (won–drawn–lost)", optional: true, cell: gatingCell },
     { title: "Created", sort: "age", numeric: true, optional: true, cell: (row) => ago(row.created_at_ms) },
   ].filter(Boolean);

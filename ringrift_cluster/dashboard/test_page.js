@@ -24,13 +24,14 @@ function historyCharts({ sprt, points }, test) {
   if (!points.length) return null;
   const options = { from: 0, to: Math.max(points.at(-1).games, 1), width: cardWidth(sprt && innerWidth > 900 ? 2 : 1), height: 240, xAxis: GAMES_AXIS };
   const llrPoints = [{ x: 0, y: 0, mark: false }, ...points.map((point) => ({ x: point.games, y: point.llr }))];
+  const [upperLabel, lowerLabel] = sprt?.method === "two-sided" ? ["one player is stronger", "neither is stronger"] : ["passes", "fails"];
   const toBound = (elo) => (isFiniteElo(elo) ? elo : elo * Infinity);
   const eloPoints = points.filter((point) => isFiniteElo(point.elo))
     .map((point) => ({ x: point.games, y: point.elo, low: toBound(point.elo_low), high: toBound(point.elo_high), tooltip: formatEloDifference({ ...point, confidence: test.confidence }) }));
   return h("div", { key: "charts", class: sprt ? "card-pair" : null },
     sprt && h("section", { id: "llr", class: "card" }, h("h2", null, "Log-likelihood ratio"), chart([{ name: "LLR", points: llrPoints }], {
-      ...options, label: "Log-likelihood ratio by number of games", format: (value) => Number(value.toFixed(2)),
-      guides: [[sprt.upper, `H1 accepted at ${signed(sprt.upper, 2)}`], [sprt.lower, `H0 accepted at ${signed(sprt.lower, 2)}`]],
+      ...options, label: "Log-likelihood ratio by number of games", format: (value) => signed(value, 2), formatTick: null,
+      guides: [[sprt.upper, `${upperLabel} at ${signed(sprt.upper, 2)}`], [sprt.lower, `${lowerLabel} at ${signed(sprt.lower, 2)}`]],
     })),
     h("section", { id: "elo", class: "card" }, h("h2", null, "Elo difference", h("small", null, `the band is the ${intervalLabel(test.confidence)}`)),
       chart([{ name: "", points: eloPoints }], { ...options, label: "Elo difference by number of games", guides: [[0, ""]], empty: "One player has won every game" })));
