@@ -77,7 +77,9 @@ export const formatRating = ({ elo, stderr }) => `${number(elo)} ± ${number(mar
 
 function formatElo(elo, low, high) {
   const digits = high - low < PRECISE_INTERVAL ? 1 : 0;
-  return signed(Number(elo.toFixed(digits)), digits);
+  // The command line rounds a half to the even number, and the server reports many values to one decimal place.
+  const isHalf = !digits && Math.abs(elo % 1) === 0.5;
+  return signed(isHalf ? 2 * Math.round(elo / 2) : Number(elo.toFixed(digits)), digits);
 }
 
 /** Format the estimate of an Elo difference, which is infinite for a score of 0 % or 100 %. */

@@ -142,6 +142,17 @@ def test_elo_bars_share_the_labelled_scale_and_open_intervals_are_open(page: Pag
     assert texts == [format_elo_interval(*ends) for ends in intervals]
 
 
+def test_intervals_are_written_as_in_the_command_line(page: Page, url: str) -> None:
+    intervals = [(378.2, 2_000), (-2_000, -12.5), (-2_000, 2_000), (250.5, 481.5), (-0.04, 3.26), (-0.4, 80)]
+    script = """
+    const [intervals, done] = arguments
+    import('./dashboard/text.js').then(({ formatEloInterval }) =>
+      done(intervals.map(([elo_low, elo_high]) => formatEloInterval({ elo_low, elo_high }).replaceAll('−', '-'))))
+    """
+    page.open(f"{url}/health")  # any document can import the modules
+    assert page.browser.execute_async_script(script, intervals) == [format_elo_interval(*ends) for ends in intervals]
+
+
 @pytest.mark.usefixtures("models")
 def test_a_read_token_can_compare_and_download_only(page: Page, guarded: Services) -> None:
     with serve_app(create_app(guarded)) as url:
