@@ -12,6 +12,7 @@ import hashlib
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 
 import httpx
 import msgspec
@@ -63,18 +64,27 @@ def read_batch(blobs: BlobStore, digests: Iterable[str]) -> dict[str, bytes]:
     return contents
 
 
-async def fetch_small_files(transfers: ArtifactDownloader, files: Iterable[ResolvedInput]) -> set[str]:
-    """Download the small ones among `files` in batches, and return the digests of those stored. Raises OSError."""
+async def fetch_small_files(
+    transfers: ArtifactDownloader, files: Iterable[ResolvedInput], *, in_background: bool = False
+) -> set[str]:
+    """Download the small ones among `files` in batches, and return the digests of those stored. Raises OSError.
+
+    With `in_background`, only one batch is fetched at a time, which leaves the other download slots to jobs.
+    """
     missing = {file.digest: file for file in files if is_small_file(file.size_bytes)}
     stored: set[str] = set()
     asked: set[tuple[str, str]] = set()
     while files_by_holder := _assign_files_to_holders(transfers, missing.values(), asked):
-        fetches = []
+        batches = []
         for holder, assigned_files in files_by_holder.items():
             asked.update((file.digest, holder[0]) for file in assigned_files)
-            batches = _split_into_batches(assigned_files)
-            fetches += [_fetch_batch_when_holder_is_free(transfers, holder, batch) for batch in batches]
-        stored.update(*await gather_and_cancel_on_error(fetches))
+            batches += [(holder, digests) for digests in _split_into_batches(assigned_files)]
+        fetch = partial(_fetch_batch_when_holder_is_free, transfers)
+        if in_background:
+            for holder, digests in batches:
+                stored.update(await fetch(holder, digests))
+        else:
+            stored.update(*await gather_and_cancel_on_error(fetch(holder, digests) for holder, digests in batches))
         missing = {digest: file for digest, file in missing.items() if digest not in stored}
     return stored
 
@@ -121,7 +131,7 @@ def _split_into_batches(files: Sequence[ResolvedInput]) -> Iterator[list[str]]:
 async def _fetch_batch_when_holder_is_free(
     transfers: ArtifactDownloader, holder: Holder, digests: Sequence[str]
 ) -> list[str]:
-    name = holder[0]
+    name, address = holder
     for attempt in range(1, MAX_BUSY_ATTEMPTS + 1):
         try:
             async with transfers.slots:
@@ -131,6 +141,10 @@ async def _fetch_batch_when_holder_is_free(
                 # The holder has asked for this pause.
                 await asyncio.sleep(error.retry_after_s * transfers.rng.uniform(0.5, 1.0))
         except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
+            if isinstance(error, httpx.ConnectTimeout):
+                # Otherwise the download of a single file would wait for the same timeout again.
+                transfers.backoff.record_failure(name)
+                transfers.working_addresses.discard(address)
             transfers.no_batches_until_s[name] = transfers.clock_s() + FALLBACK_S
             log.debug("event=batch_failed holder=%s error=%s", name, str(error) or type(error).__name__)
             break

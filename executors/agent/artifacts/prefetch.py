@@ -162,7 +162,7 @@ class GamePrefetcher:
             if room_bytes < 0:
                 break
             fitting_files.append(file)
-        batched = await fetch_small_files(transfers, fitting_files)
+        batched = await fetch_small_files(transfers, fitting_files, in_background=True)
         for file in fitting_files:
             if file.digest in batched:
                 continue

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice, takewhile
@@ -106,14 +105,15 @@ class ArtifactReplicator:
         #: The newest file that a plan has covered or that the current pass will cover, and the time of that check.
         self._newest_seq = 0
         self._new_files_checked_s = float("-inf")
-        #: Number of copies that this node still has to create, by digest.
-        self._waiting_copies: Counter[str] = Counter()
+        #: The digests of the files that this node still has to fetch, and to upload to the object store.
+        self._waiting_fetches: set[str] = set()
+        self._waiting_uploads: set[str] = set()
         self.copied = self.sent = 0
 
     @property
     def waiting(self) -> int:
         """The number of copies that this node still has to create, according to its latest plans."""
-        return self._waiting_copies.total()
+        return len(self._waiting_fetches) + len(self._waiting_uploads)
 
     @property
     def has_backlog(self) -> bool:
@@ -121,7 +121,7 @@ class ArtifactReplicator:
 
     def is_queued(self, digest: str) -> bool:
         """Return whether this node will attempt to fetch a file without first waiting for another pass."""
-        return digest in self._round_digests or (digest in self._backlog and digest in self._waiting_copies)
+        return digest in self._round_digests or (digest in self._backlog and digest in self._waiting_fetches)
 
     def restart_planning(self) -> None:
         """Restart planning from the first file, and clear the record of earlier failures."""
@@ -140,7 +140,8 @@ class ArtifactReplicator:
             self._new_files_checked_s = self._clock.boot_s()
         plan = await self._replica.read(lambda state: replication.plan_copies(state, self.next_batch_offset))
         if not self.next_batch_offset and not self._backlog:
-            self._waiting_copies.clear()
+            self._waiting_fetches.clear()
+            self._waiting_uploads.clear()
         self.next_batch_offset = plan.next
         self._is_syncing = push_immediately or (self._is_syncing and self.has_backlog)
         assigned, overdue = self._select_own_copies(plan, rules)
@@ -157,8 +158,14 @@ class ArtifactReplicator:
                 digests.append(digest)
         self._newest_seq, self._new_files_checked_s = newest_seq, now
         self._is_syncing &= self.has_backlog
+        if self._waiting_fetches:
+            # Holders behind NAT push the files that this node has failed to fetch.
+            self._waiting_fetches -= await self._replica.read(self._find_waiting_files_that_arrived)
         if digests:
             await self._start_rounds(*await self._plan_files(list(dict.fromkeys(digests)), rules), rules)
+
+    def _find_waiting_files_that_arrived(self, state: State) -> set[str]:
+        return self._waiting_fetches & state.index.digests_by_holder.get(self._store.peer, set())
 
     async def continue_backlog(self, rules: Artifacts) -> None:
         """Plan the next files of the backlog again, because the cluster may have changed, and attempt their copies."""
@@ -172,8 +179,8 @@ class ArtifactReplicator:
         self, digests: Sequence[str], rules: Artifacts
     ) -> tuple[list[PlannedCopy], list[PlannedCopy]]:
         plan = await self._replica.read(partial(replication.plan_copies_of_files, digests=digests))
-        for digest in digests:
-            del self._waiting_copies[digest]
+        self._waiting_fetches.difference_update(digests)
+        self._waiting_uploads.difference_update(digests)
         return self._select_own_copies(plan, rules)
 
     def _select_own_copies(self, plan: CopyPlan, rules: Artifacts) -> tuple[list[PlannedCopy], list[PlannedCopy]]:
@@ -189,8 +196,8 @@ class ArtifactReplicator:
         ]
         overdue = self._find_overdue_copies(pushable, 0.0 if self._is_syncing else rules.push_after_ms / 1000)
         self._planned_copies.update((copy.digest, copy.target) for copy in (*assigned, *pushable, *fallbacks))
-        for digest, count in Counter(copy.digest for copy in assigned).items():
-            self._waiting_copies[digest] = count
+        self._waiting_fetches.update(copy.digest for copy in assigned if not copy.via)
+        self._waiting_uploads.update(copy.digest for copy in assigned if copy.via)
         return self._order_attempts(assigned), self._order_attempts(overdue)
 
     def _order_attempts(self, copies: list[PlannedCopy]) -> list[PlannedCopy]:
@@ -279,15 +286,15 @@ class ArtifactReplicator:
             room_bytes -= copy.size_bytes
             if not copy.via or self._can_upload_to_object_store(copy):
                 files.append(ResolvedInput("", copy.digest, copy.size_bytes, copy.sources))
-        self.copied += len(await fetch_small_files(self._transfers, files))
+        fetched = await fetch_small_files(self._transfers, files, in_background=True)
+        self.copied += len(fetched)
 
     async def _create_assigned_copy(self, copy: PlannedCopy) -> bool:
         transfer = self._upload_to_object_store if copy.via else self._download_to_this_node
         if not await transfer(copy):
             return False
-        self._waiting_copies[copy.digest] -= 1
-        if self._waiting_copies[copy.digest] <= 0:
-            del self._waiting_copies[copy.digest]
+        waiting = self._waiting_uploads if copy.via else self._waiting_fetches
+        waiting.discard(copy.digest)
         return True
 
     async def _download_to_this_node(self, copy: PlannedCopy) -> bool:

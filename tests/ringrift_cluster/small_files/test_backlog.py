@@ -109,6 +109,25 @@ async def test_files_behind_nat_do_not_end_the_backlog(site: StorageSite, networ
     assert len(network.requests) == 3
 
 
+async def test_silent_holders_cost_one_timeout_each_and_one_download_slot(
+    site: StorageSite, network: InProcessNetwork
+) -> None:
+    storage = site.node("s", "storage")
+    storage.transfers.backoff._clock_s = lambda: 0.0
+    storage.transfers.slots = asyncio.Semaphore(2)
+
+    async def time_out(request: httpx.Request) -> None:
+        await asyncio.sleep(0)  # Lets concurrent requests start.
+        assert not storage.transfers.slots.locked()
+        raise httpx.ConnectTimeout("")
+
+    network.intercept = time_out
+    for name in ("first", "second"):
+        create_files(site.node(name), 2)
+    await plan_first_round(storage)
+    assert len(network.requests) == 2
+
+
 async def test_a_full_store_stays_within_its_quota_and_is_not_scanned_for_every_file(
     site: StorageSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,10 +163,12 @@ async def test_a_push_starts_when_it_is_due_and_not_at_the_next_pass(site: Stora
     clock = replicator._clock = Mock(boot_s=lambda: 0.0)
     digest = hidden.create_artifact(b"games")
     await plan_first_round(hidden)
+    await plan_first_round(storage)
     for now_s, stored in ((29.0, set()), (31.0, {digest})):
         clock.boot_s = Mock(return_value=now_s)
         await replicator.replicate_new_files(rules)
-        assert storage.blobs.digests() == stored
+        await storage.storage.replicator.replicate_new_files(rules)
+        assert (storage.blobs.digests(), storage.storage.status().waiting) == (stored, 1 - len(stored))
 
 
 @pytest.mark.parametrize(
