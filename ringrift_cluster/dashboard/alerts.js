@@ -1,10 +1,11 @@
 // Collects the conditions that need an operator's attention, each with a title and advice.
 
-import { h, withInlineCode } from "./dom.js";
+import { h } from "./dom.js";
 import { parseAddress, withParams } from "./address.js";
 import { toneIcon } from "./badges.js";
+import { withJobLinks } from "./job_names.js";
 import { hasScope, store, toLocalTime } from "./polling.js";
-import { capitalizeMessage, formatList, formatTime, pluralize, shortenDigests } from "./text.js";
+import { capitalize, capitalizeMessage, formatList, formatTime, pluralize } from "./text.js";
 
 // Further alerts are shown on request, so that they do not push the configs off the screen.
 const MAX_SHOWN_ALERTS = 4;
@@ -79,11 +80,11 @@ export function collectAlerts() {
 }
 
 /** Split advice before each clause that recommends a command, as the command line does. */
-const splitAdvice = (advice) => advice.split(/; (?=[^;`]*`ringrift-node )/).map(capitalizeMessage);
+const splitAdvice = (advice) => advice.split(/; (?=[^;`]*`ringrift-node )/).map((text, index) => (index ? capitalize(text) : capitalizeMessage(text)));
 
 const alertItem = ({ title, advice, critical, view, work }) => h("li", { class: critical ? "alert bad" : "alert" },
   toneIcon(critical ? "bad" : "warning"),
-  h("div", null, h("strong", null, withInlineCode(shortenDigests(title))), advice && splitAdvice(shortenDigests(advice)).map((text) => h("p", { class: "advice" }, withInlineCode(text)))),
+  h("div", null, h("strong", null, withJobLinks(title)), advice && splitAdvice(advice).map((text) => h("p", { class: "advice" }, withJobLinks(text)))),
   h("div", { class: "actions" }, view && h("a", { class: "button", href: view[0] }, view[1]),
     work && hasScope("submit") && h("a", { class: "button", href: `#dismiss/${encodeURIComponent(work)}` }, "Dismiss …")));
 

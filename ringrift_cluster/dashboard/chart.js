@@ -54,7 +54,7 @@ function visiblePoints(points, x, from, to, stepped) {
       pointByPixel.set(pixel, pointByPixel.get(pixel)?.gap ? { ...point, gap: true } : point);
     }
   }
-  return [...(precedingPoint ? [{ ...precedingPoint, x: from, mark: false, ringed: false }] : []), ...pointByPixel.values()];
+  return [...(precedingPoint ? [{ ...precedingPoint, x: from, mark: false, ringed: false, label: "" }] : []), ...pointByPixel.values()];
 }
 
 /**
@@ -106,6 +106,13 @@ function spreadLabels(preferredTops, spacing, bottom) {
   return tops;
 }
 
+/** Return the labelled points that have room for their label. Later points take precedence. */
+function spacedLabels(points, x) {
+  const labelled = [];
+  for (const point of points.toReversed()) if (point.label && (!labelled.length || x(labelled.at(-1).x) - x(point.x) > 44)) labelled.push(point);
+  return labelled;
+}
+
 /** Return the point of a line at an x value: the preceding point for a stepped line, otherwise the nearest point. */
 function pointAt(line, xValue) {
   if (xValue > line.until) return undefined;
@@ -119,7 +126,7 @@ function pointAt(line, xValue) {
  * Draw a line chart. The values under the pointer or the keyboard cursor are shown below the chart.
  *
  * A line has a `name`, a current value `now`, a `note`, a style index `kind`, and `points` of the form {x, y, error,
- * low, high, mark, hollow, ringed, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`;
+ * low, high, mark, hollow, ringed, label, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`;
  * an infinite bound is open, and is drawn to the edge of the chart with an arrowhead. A `dashed` line is dashed. A
  * point with `gap` is not connected to the previous point. A `pointsOnly` line has no connecting segments, and the
  * `raw` points of a smoothed line are drawn faintly behind it. A `stepped` line can end early, at `until`. `guides`
@@ -189,7 +196,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
         svg("text", { x: left + 4, y: y(value) - 4 }, text),
       ]),
       svg("line", { class: "axis", x1: left, x2: right, y1: height - bottom, y2: height - bottom }),
-      xAxis.ticks(from, to, Math.max((right - left) / 100, 2)).filter(([value]) => x(value) < right - Math.max(56, 9 * xAxis.end.length)).map(([value, text]) =>
+      xAxis.ticks(from, to, Math.max((right - left) / 90, 3)).filter(([value]) => x(value) < right - Math.max(56, 9 * xAxis.end.length)).map(([value, text]) =>
         svg("text", { x: x(value), y: height - 6, "text-anchor": "middle" }, text)),
       svg("text", { x: right, y: height - 6, "text-anchor": "end" }, xAxis.end),
       !allPoints.length && svg("text", { class: "none", x: (left + right) / 2, y: height / 2, "text-anchor": "middle" }, empty),
@@ -206,6 +213,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
             svg("path", { class: "open-end", d: `M${x(point.x) - 4} ${y(bound(point, sign)) + 5 * sign}l4 ${-5 * sign}l4 ${5 * sign}` }))),
           !line.pointsOnly && svg("path", { class: "series", d: toPathData(lineVertices(points, (point) => point.y, x, y, stepped, until)) }),
           marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })),
+          spacedLabels(points, x).map((point) => svg("text", { class: "point-label", x: x(point.x) - 4, y: y(point.y) - 7, "text-anchor": x(point.x) > left + 24 ? "end" : null }, point.label)),
           points.filter((point) => point.ringed).map((point) => svg("circle", { class: "ring", cx: x(point.x), cy: y(point.y), r: 7 })));
       }),
       legendLines.map((line, n) => svg("a", { href: line.href, class: `c${(line.kind ?? n) % SHAPES.length}` },

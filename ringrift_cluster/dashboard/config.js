@@ -1,8 +1,7 @@
 // The view of one config: its pipeline, Elo history, training losses, self-play rate and latest models.
 
-import { h, table, withInlineCode } from "./dom.js";
+import { h, table } from "./dom.js";
 import { withParams } from "./address.js";
-import { badge } from "./badges.js";
 import { card, cardWidth } from "./cards.js";
 import { chart, historyPoints, legendList } from "./chart.js";
 import { championHistory, explainPeriodMarks } from "./champions.js";
@@ -11,7 +10,9 @@ import { modelButton } from "./download.js";
 import { branchesAddress, branchesLink, isGame, machineHoursUnit, parentGame } from "./branch_groups.js";
 import { asValidationLine, lossCurves } from "./curves.js";
 import { championLine, eloChart, rangeButtons } from "./elo_chart.js";
+import { withJobLinks } from "./job_names.js";
 import { isBaselineMetric, pairMetrics, readRuns } from "./losses.js";
+import { modelsAddress, statusBadge } from "./model_widgets.js";
 import { score } from "./gauntlets.js";
 import { configBadge, stageList } from "./pipeline.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
@@ -34,15 +35,10 @@ function schedulingDetails(schedule) {
   ];
 }
 
-const STATUS_LABELS = { candidate: "candidate", champion: "champion", former: "former champion", rejected: "rejected" };
-
-/** Return a model's gating decision, and its score against the model that was champion at the time. */
-function gatingResult(model, match, names) {
-  if (!match) return [STATUS_LABELS[model.status] ?? model.status, ""];
-  const [won, drawn, lost] = score(match.tally);
-  const opponent = names[match.spec.opponent.split("@")[0]] ?? shortenDigests(match.spec.opponent.split("@")[0]);
-  const verdict = match.status === "running" ? "gating" : model.status === "rejected" && match.status === "inconclusive" ? "inconclusive" : STATUS_LABELS[model.status];
-  return [verdict, h("a", { href: `#gating/${encodeURIComponent(match.spec.gauntlet)}` }, `${won}–${drawn}–${lost} against ${opponent}`)];
+/** Link to a gating test, with its score against the model that was champion at the time. */
+function gatingScore({ spec, tally }, names) {
+  const [opponent] = spec.opponent.split("@");
+  return h("a", { href: `#gating/${encodeURIComponent(spec.gauntlet)}` }, `${score(tally).join("–")} against ${names[opponent] ?? shortenDigests(opponent)}`);
 }
 
 function generationsTable(name, models, { gauntlets, names }) {
@@ -51,12 +47,12 @@ function generationsTable(name, models, { gauntlets, names }) {
   const matchByModel = new Map(gauntlets.map((match) => [match.spec.candidate, match]));
   const latest = models.filter((model, index) => index >= models.length - MAX_LISTED_MODELS || model.status === "champion").reverse();
   return [
-    h("h2", null, "Latest rated models", h("small", null, h("a", { href: `#models/${encodeURIComponent(name)}` }, "All models"))),
+    h("h2", null, "Latest rated models", h("small", null, h("a", { href: modelsAddress(name) }, "All models"))),
     scrollable("Models", table(["Model", "Status", "Won–drawn–lost", "Elo (95 % CI)", "Created", "File"], latest.map((model) => {
-      const [verdict, scoreText] = gatingResult(model, matchByModel.get(model.model), names);
+      const match = matchByModel.get(model.model);
       return [
         h("a", { href: `#model/${model.model}` }, h("strong", null, `g${model.generation}`)),
-        badge(verdict === "gating" ? "running" : verdict, verdict), scoreText, formatRating(model), formatTime(toLocalTime(model.created_at_ms)), modelButton(model.model, "Download"),
+        statusBadge({ status: model.status, gating: { result: match?.status } }), match && gatingScore(match, names), formatRating(model), formatTime(toLocalTime(model.created_at_ms)), modelButton(model.model, "Download"),
       ];
     }), [3, 5])),
   ];
@@ -70,7 +66,7 @@ function branchRelation(name) {
 }
 
 const modelPoint = (model) => ({
-  x: toLocalTime(model.created_at_ms), y: model.elo, error: 0, hollow: true, tooltip: `g${model.generation} ${formatRating(model)} (95 % CI), ${STATUS_LABELS[model.status] ?? model.status}`,
+  x: toLocalTime(model.created_at_ms), y: model.elo, error: 0, hollow: true, label: `g${model.generation}`, tooltip: `g${model.generation} ${formatRating(model)} (95 % CI), ${model.status}`,
 });
 
 /** Chart the final losses that training jobs reported. A validation loss shares the chart of its training loss. */
@@ -90,7 +86,7 @@ function finalLossChart(jobs, width) {
     chart(lines, { label: "Losses over time", from, to: Date.now(), width, height: 200, format, formatTick: null }), legendList(lines));
 }
 
-const stageTitle = (stage) => ({ selfplay: "Self-play", initial: "First model" })[stage] ?? capitalize(stage);
+const stageTitle = (stage) => ({ selfplay: "Self-play", initial: "First model", evaluation: "Matches" })[stage] ?? capitalize(stage);
 
 export const config = {
   parentView: "strength",
@@ -144,7 +140,7 @@ export const config = {
         finalLossChart(trainingJobs.ended_jobs, halfWidth),
         perHour.length > 1 && card("games-per-hour", h("h2", null, "Games per hour"),
           chart([{ name: "", points: perHour }], { label: `Games per hour of ${name}`, from: perHour[0].x, to: Date.now(), width: halfWidth, height: 200, low: 0 })),
-        details.length > 0 && card("scheduling", h("h2", null, "Stages and scheduling"), definitionList(details.map(([title, value]) => [title, withInlineCode(shortenDigests(value))])))),
+        details.length > 0 && card("scheduling", h("h2", null, "Stages and scheduling"), definitionList(details.map(([title, value]) => [title, withJobLinks(value)])))),
       rows.length > 0 && card("latest-models", generationsTable(name, rows, tests)),
     ];
   },

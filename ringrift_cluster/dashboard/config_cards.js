@@ -42,17 +42,17 @@ function branchList(config, branchRows) {
 export function configCard({ row, history, branchRows }, kind) {
   const { config } = row;
   const problem = findProblem(row);
-  const isStopped = ["paused", "idle"].includes(row.state) && row.activity !== "paused";
+  const isStopped = ["paused", "idle"].includes(row.state) && !["paused", "cluster paused"].includes(row.activity);
   const marks = explainPeriodMarks(history.steps);
   return h("section", { key: config, class: `card config-card${problem ? ` ${problem.state}` : ""}`, "data-config": config, "aria-label": config },
     h("header", null,
       h("h2", null, link("config", config), configBadge(row)),
       h("p", { class: "dim" },
         row.champion && ["Champion ", h("a", { href: `#model/${row.champion_digest}` }, row.champion), " · "],
-        join([pluralize(row.generations, "model"), pluralize(row.games, "game"), isStopped && capitalizeMessage(row.activity)])),
+        join([pluralize(row.promotions, "promotion"), pluralize(row.games, "game"), isStopped && capitalizeMessage(row.activity)])),
       pauseButton(row)),
     h("div", { class: "config-body" },
-      h("div", { class: "elo" }, ratingSummary(history), eloChart([championLine(history, kind)], { width: cardChartWidth(), height: history.champion ? 190 : 220, unit: "" }), marks && h("p", { class: "dim" }, marks)),
+      h("div", { class: "elo" }, ratingSummary(history), eloChart([championLine(history, kind)], { width: cardChartWidth(), height: history.champion ? 200 : 230, unit: "" }), marks && h("p", { class: "dim" }, marks)),
       row.stages.length ? stageList(row) : h("p", { class: "empty" }, "This node has not reported the state of the pipeline."),
       recentGame(config)),
     branchList(config, branchRows));

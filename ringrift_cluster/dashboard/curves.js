@@ -62,7 +62,7 @@ export const asValidationLine = (line) => ({
   ...line, name: join([line.name, "validation"]), dashed: true, points: line.points.map((point) => ({ ...point, hollow: true })),
 });
 
-export const validationLegend = () => h("ul", { class: "key-list dim" }, h("li", null, legendMarker(5), "training"), h("li", null, legendMarker(5, true), "validation"));
+const validationLegend = () => h("ul", { class: "key-list line-styles dim" }, h("li", null, legendMarker(0), "training"), h("li", null, legendMarker(0, true), "validation"));
 
 /** Draw the charts that `pairMetrics` returns, and a legend that they share. `linesOf` returns the lines of a metric. */
 function metricCharts(pairs, linesOf, { from = 0, to, log, height, minWidth }) {
@@ -157,7 +157,7 @@ export const curves = {
       allPairs.length > 0
         ? h("section", null, h("h2", null, isCumulative ? "One line per config" : "One line per run"),
           metricCharts(pairs, (metric) => (isCumulative ? linesByConfig : linesByRun)(histories, metric, weight),
-            { from: Number(params.from) || 0, to: Number(params.to), log: params.scale === "log", height: pairs.length > 1 ? 260 : 420, minWidth: 480 }))
+            { from: Number(params.from) || 0, to: Number(params.to), log: params.scale === "log", height: pairs.length > 1 ? 260 : 420, minWidth: 380 }))
         : !missingRuns && h("p", { class: "empty" }, "No training job of these configs has reported a loss yet."),
     ];
   },

@@ -18,7 +18,7 @@ export const rangeButtons = () => h("p", { class: "segments", role: "group", "ar
 /** Build the chart line of a config's champions, with a step at each change of champion. */
 export const championLine = (history, kind = 0) => ({
   name: history.name, kind, stepped: true,
-  points: history.steps.map((period) => ({ x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), tooltip: describeRatedPeriod(period) })),
+  points: history.steps.map((period) => ({ x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), label: `g${period.generation}`, tooltip: describeRatedPeriod(period) })),
 });
 
 /** Describe the recent change of a config's rating, such as "+86 since yesterday". */

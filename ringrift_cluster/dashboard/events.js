@@ -11,12 +11,24 @@ const SUBJECT_VIEWS = [[/^(Peer|Gpu)/, "node"], [/^Work/, "work"], [/^(Job|Check
 const FAILURE_EVENTS = /Failed|Lost|Died|Rejected|Doubted|Expired|Removed|RolledBack/;
 const SUCCESS_EVENTS = /Promoted|Elected/;
 
+const DIGEST = /^[0-9a-f]{64}$/;
+const PIPELINE_TEST_ID = /^(gauntlet|watch)-.+-(g\d+)-[0-9a-f]{8}-/;
+
 /** Return a link to the subject of an event, or the subject's name if it has no view or dialog. */
-function subject({ kind, key }) {
+function subject({ kind, key, detail }) {
   const viewName = SUBJECT_VIEWS.find(([pattern]) => pattern.test(kind))?.[1];
-  if (viewName === "job" || viewName === "work") return (viewName === "job" ? jobLink : workLink)(key, { withConfig: true });
-  const isLinkable = viewName === "model" ? /^[0-9a-f]{64}$/.test(key) : viewName;
-  return isLinkable ? h("a", { href: `#${viewName}/${encodeURIComponent(key)}` }, shortenDigests(key)) : shortenDigests(key);
+  const linkTo = (view, name) => h("a", { href: `#${view}/${encodeURIComponent(key)}`, title: key }, name);
+  if (viewName === "job" || viewName === "work") return (viewName === "job" ? jobLink : workLink)(key);
+  if (viewName === "model" && DIGEST.test(key)) return linkTo("model", detail.generation ? `g${detail.generation}` : shortenDigests(key));
+  if (viewName === "node") return linkTo("node", key);
+  const [, prefix, model] = (kind.startsWith("Gauntlet") && PIPELINE_TEST_ID.exec(key)) || [];
+  return model ? linkTo("gating", `${prefix === "watch" ? "Regression test" : "Gating"} ${model}`) : shortenDigests(key);
+}
+
+/** Describe the details of an event, starting with its config. The page of its subject has the digests. */
+function describeDetails({ config, ...details }) {
+  const entries = Object.entries(details).filter(([, value]) => value && !DIGEST.test(value));
+  return join([config, ...entries.map(([name, value]) => `${name.replaceAll("_", " ")}: ${shortenDigests(value.split("\n")[0])}`)]);
 }
 
 let includeRoutine = false;
@@ -31,8 +43,8 @@ export function eventsPanel() {
     h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, events.map((event) =>
       h("li", { key: `e${event.seq}`, "data-kind": event.kind },
         toneIcon(FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : "neutral"),
-        h("span", null, capitalize(camelCaseToWords(event.kind).replace("gauntlet", "test").replace("peer", "node")), " ", subject(event)),
+        h("span", null, capitalize(camelCaseToWords(event.kind).replace("gauntlet", "test").replace("peer", "node")), ": ", subject(event)),
         h("time", null, `${formatDuration(status.clock_ms - event.at_ms)} ago`),
-        h("span", { class: "dim" }, join(Object.entries(event.detail).filter(([, value]) => value).map(([name, value]) => `${name.replaceAll("_", " ")} ${shortenDigests(value.split("\n")[0])}`)))))),
+        h("span", { class: "dim" }, describeDetails(event.detail))))),
   ];
 }

@@ -1,17 +1,17 @@
 // The panel that lists tournaments and parameter searches.
 
 import { h } from "./dom.js";
+import { badge } from "./badges.js";
 import { store } from "./polling.js";
 import { number, pluralize, shortenDigests } from "./text.js";
-import { tournamentTitle } from "./tournament.js";
+import { tournamentBadge, tournamentTitle } from "./tournament.js";
 
-const statusLabel = ({ status }) => h("span", { class: `end verdict ${status}` }, status);
 const listItem = (key, name, detail, result, ...extraChildren) => h("li", { key, class: "test running" }, h("span", null, name, detail && h("span", { class: "dim" }, ` ${detail}`)), result, extraChildren);
 
 const tournamentItem = (tournament) => listItem(tournament.tournament_id,
   h("a", { href: `#tournament/${encodeURIComponent(tournament.tournament_id)}` }, tournamentTitle(tournament)),
   pluralize(tournament.players, "player"),
-  tournament.winner ? h("span", { class: "end" }, h("strong", null, shortenDigests(tournament.winner_name)), " won") : statusLabel(tournament));
+  tournament.winner ? h("span", { class: "end" }, h("strong", null, shortenDigests(tournament.winner_name)), " won") : h("span", { class: "end" }, tournamentBadge(tournament)));
 
 function describeFitness({ best, estimate, waits_for: waitsFor }) {
   if (waitsFor && !best) return "waits for results from outside the cluster";
@@ -19,7 +19,7 @@ function describeFitness({ best, estimate, waits_for: waitsFor }) {
   return best && `best single evaluation ${Number(best.fitness.toPrecision(4))}`;
 }
 
-const searchItem = (search) => listItem(search.search_id, search.search_id, describeFitness(search), statusLabel(search),
+const searchItem = (search) => listItem(search.search_id, search.search_id, describeFitness(search), h("span", { class: "end" }, badge(search.status)),
   h("progress", { value: search.generation, max: search.generations, "aria-label": `Generations of ${search.search_id}` }),
   h("span", { class: "end dim" }, `generation ${number(search.generation)} of ${number(search.generations)}`));
 

@@ -9,7 +9,7 @@ import { artifactButton } from "./download.js";
 import { logSection, refreshLogs } from "./job_logs.js";
 import { describeJob, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
-import { hasCurves, pairMetrics, readCurvesOfJob } from "./losses.js";
+import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { definitionList, link, valueList } from "./widgets.js";
@@ -22,7 +22,8 @@ const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_m
 
 /** Render a job's metrics. A validation value is shown beside its training value. */
 function metricsTable(metrics) {
-  const pairs = pairMetrics(Object.keys(metrics).sort());
+  const isLoss = ({ title }) => title.includes("loss") && !isBaselineMetric(title);
+  const pairs = pairMetrics(Object.keys(metrics).sort()).sort((a, b) => isLoss(b) - isLoss(a));
   const hasValidation = pairs.some((pair) => pair.validation);
   return table(hasValidation ? ["Metric", "Value", "Validation"] : ["Metric", "Value"], pairs.map(({ title, training, validation }) =>
     [title.replaceAll("_", " "), shortenDigests(metrics[training]), ...(hasValidation ? [validation ? metrics[validation] : ""] : [])]), [1, 2]);
@@ -40,13 +41,12 @@ const details = (job, item) => h("div", { key: "details", class: "two" },
     ["Restarts", job.restarts && `${number(job.restarts.count)}; last error: ${job.restarts.error}`],
     ["Checkpoint", job.resumed?.reason],
     ["Reason", job.reason],
-  ])),
-  card("program", h("h2", null, "Program"), definitionList([
     ["Progress", jobProgress(job) ?? formatCounts(job.counts)],
     ["Template", item?.spec.template],
     ["Parameters", item && valueList(item.spec.params)],
     ["Code version", job.version && shortenDigests(job.version)],
-  ]), Object.keys(job.metrics).length > 0 && h("div", { id: "metrics" }, metricsTable(job.metrics))));
+  ])),
+  Object.keys(job.metrics).length > 0 && card("metrics", h("h2", null, "Metrics"), metricsTable(job.metrics)));
 
 const jobName = (name, isCurrent) => (isCurrent ? h("strong", { title: name }, describeJob(name).name) : jobLink(name));
 

@@ -56,7 +56,7 @@ function streamPanel(job, stream, params) {
   const emptyText = params.search ? `No line of ${stream} contains this text.` : `The job has written nothing to ${stream}${isFinal ? "" : " yet"}.`;
   return h("section", { key: stream, id: `log-${stream}`, class: "log" },
     h("header", null, h("h3", null, stream, text && h("small", null, ` ${extent}${isFinal || error ? "" : ", updating"}`)),
-      text !== undefined && downloadButton(logPath(job, { stream, whole: true }), `${job}.${stream}.log`, `Download ${stream}`)),
+      (text || (text !== undefined && params.search)) && downloadButton(logPath(job, { stream, whole: true }), `${job}.${stream}.log`, `Download ${stream}`)),
     error && h("p", { class: "bad" }, `${text === undefined ? "The log is unavailable" : "The log could not be updated"}: ${error.message}`),
     text ? h("pre", { tabindex: 0, role: "region", "aria-label": `${stream} of ${job}`, "data-follow": true }, highlight(text, params.search))
       : !error && h("p", { class: "empty" }, text === undefined ? "Loading…" : emptyText));

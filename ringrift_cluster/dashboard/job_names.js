@@ -1,6 +1,6 @@
 // Readable names for the work items and jobs that the pipeline creates. An ID that a user chose is shown as it is.
 
-import { h } from "./dom.js";
+import { h, withInlineCode } from "./dom.js";
 import { capitalize, shortenDigests } from "./text.js";
 
 const repetition = (number) => (Number(number) % 1000 ? `, run ${(Number(number) % 1000) + 1}` : "");
@@ -26,7 +26,7 @@ export function describeWork(workId) {
     const [, config, ...parts] = pattern.exec(workId) ?? [];
     if (config) return { name: formatName(...parts), config };
   }
-  return { name: shortenDigests(workId), config: "" };
+  return { name: /^audit\/[0-9a-f]{24}$/.test(workId) ? "Audit of a match" : shortenDigests(workId), config: "" };
 }
 
 /** Return {name, config} for the ID of a job, such as "Training g4, attempt 2". */
@@ -44,3 +44,14 @@ const namedLink = (viewName, id, description, withConfig) =>
 
 export const jobLink = (jobId, { withConfig = false } = {}) => namedLink("job", jobId, describeJob(jobId), withConfig);
 export const workLink = (workId, { withConfig = false } = {}) => namedLink("work", workId, describeWork(workId), withConfig);
+
+const GENERATED_ID = /(?<![\w./-])((?:selfplay|initial|training|gauntlet|watch|rating|validation|equal)-[\w.-]*\w)/;
+
+function linkIfGenerated(id) {
+  if (describeWork(id).config) return workLink(id, { withConfig: true });
+  return describeJob(id).config ? jobLink(id, { withConfig: true }) : id;
+}
+
+/** Render a message of the server. Generated IDs become links with readable names, except inside a command. */
+export const withJobLinks = (message) => withInlineCode(shortenDigests(message)).map((part) =>
+  (typeof part === "string" ? part.split(GENERATED_ID).map((text, index) => (index % 2 ? linkIfGenerated(text) : text)) : part));

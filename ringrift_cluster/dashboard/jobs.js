@@ -24,12 +24,14 @@ export function jobProgress({ job, counts, total }) {
 }
 
 const message = (text) => text && h("span", { class: "dim" }, shortenDigests(text));
+/** On a narrow screen, the config is below the name instead of in a column. */
+const configNote = ({ config }) => h("span", { class: "dim narrow-only" }, config);
 const TYPE_AND_CONFIG = [
-  { title: "Config", sort: "config", cell: (row) => h("span", { class: "status" }, row.config) },
+  { title: "Config", sort: "config", optional: true, cell: (row) => h("span", { class: "status" }, row.config) },
   { title: "Type", sort: "work_type", optional: true, cell: (row) => row.work_type },
 ];
 const JOB_COLUMNS = [
-  { title: "Job", sort: "job", cell: (row) => [jobLink(row.job), message(row.error)] },
+  { title: "Job", sort: "job", cell: (row) => [jobLink(row.job), configNote(row), message(row.error)] },
   { title: "Status", sort: "status", cell: (row) => [jobStatus(row.status), row.status === "running" && jobProgress(row)] },
   ...TYPE_AND_CONFIG,
   { title: "Node", sort: "node", optional: true, cell: (row) => link("node", row.node) },
@@ -37,7 +39,7 @@ const JOB_COLUMNS = [
   { title: "Assigned", sort: "age", numeric: true, optional: true, cell: (row) => ago(row.granted_at_ms) },
 ];
 const WORK_COLUMNS = [
-  { title: "Work item", sort: "work_id", cell: (row) => [workLink(row.work_id), message(row.reason)] },
+  { title: "Work item", sort: "work_id", cell: (row) => [workLink(row.work_id), configNote(row), message(row.reason)] },
   { title: "Status", sort: "status", cell: (row) => workStatus(row.status) },
   ...TYPE_AND_CONFIG,
   { title: "Priority", sort: "priority", numeric: true, optional: true, cell: (row) => number(row.priority) },

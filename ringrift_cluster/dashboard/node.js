@@ -9,10 +9,10 @@ import { read, recordPath } from "./api.js";
 import { withPeerDefaults } from "./api_defaults.js";
 import { withParams } from "./address.js";
 import { describeCostPeriod, formatCost, hasPrice, priceCommand } from "./cost.js";
-import { jobLink } from "./job_names.js";
+import { jobLink, withJobLinks } from "./job_names.js";
 import { capacityUnit, formatHourlyPrice, nodeBadge } from "./nodes.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
-import { capitalizeMessage, formatBytes, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatBytes, formatDuration, formatTime, join, number, pluralize } from "./text.js";
 import { scrollable } from "./widgets.js";
 
 const DAY_MS = 86_400_000;
@@ -149,10 +149,10 @@ export const node = {
     const { bill, idle } = costs?.nodes.find((entry) => entry.node === name) ?? {};
     return [
       h("header", { class: "view-header" },
-        h("div", null, h("h1", null, name, " ", nodeBadge(row)), h("p", { id: "allocation", class: "dim" }, withInlineCode(describeAllocation(row)),
+        h("div", null, h("h1", null, name, " ", nodeBadge(row)), h("p", { id: "allocation", class: "dim" }, withJobLinks(describeAllocation(row)),
           store.status.voters.includes(name) && [describeAllocation(row) && " · ", h("a", { href: "#cluster" }, store.status.leader_id === name ? "leader" : "voter")])),
         hasScope("admin") && (row.capacity > 0 || peer.draining) && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain node …" : "Drain node …")),
-      why && h("p", { class: "lead" }, withInlineCode(shortenDigests(capitalizeMessage(why.sentence)))),
+      why && h("p", { class: "lead" }, withJobLinks(why.sentence)),
       rows.some(({ bars }) => bars.length) && card("timeline",
         h("h2", null, `${number(100 * busyFraction(facts.gpus.length ? rows.slice(0, facts.gpus.length) : rows, from, now))} % allocated in the last ${formatDuration(now - from)}`, h("small", null, legend(rows))),
         timeline(rows, from, now)),

@@ -1,11 +1,12 @@
 // The Nodes view: a table of all nodes that the server searches, sorts and pages.
 
-import { h, withInlineCode } from "./dom.js";
+import { h } from "./dom.js";
 import { withParams } from "./address.js";
 import { badge } from "./badges.js";
 import { formatMoney } from "./cost.js";
+import { withJobLinks } from "./job_names.js";
 import { readCached, store } from "./polling.js";
-import { formatDuration, formatList, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatDuration, formatList, join, number, pluralize } from "./text.js";
 import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter } from "./widgets.js";
 
 const STATES = { busy: "busy", partly_idle: "partly idle", idle: "idle", no_capacity: "accepts no jobs", unschedulable: "unschedulable", unreachable: "unreachable", left: "left" };
@@ -33,7 +34,7 @@ function nameCell({ node_id: name, labels, ephemeral }) {
 
 function activityCell({ jobs, reason }) {
   const summaries = Object.entries(jobs).map(([kind, count]) => (count > 1 ? `${count} × ${kind}` : kind));
-  return [formatList(summaries, 3), reason && h("span", { class: "dim" }, withInlineCode(shortenDigests(reason)))];
+  return [formatList(summaries, 3), reason && h("span", { class: "dim" }, withJobLinks(reason))];
 }
 
 const allocationCell = (row) => row.capacity > 0 && [
@@ -47,7 +48,7 @@ const COLUMNS = [
   { title: "Allocated", sort: "allocated", numeric: true, cell: allocationCell },
   { title: "Utilization", sort: "utilization", numeric: true, optional: true, cell: (row) => (row.utilization === null ? "–" : `${row.utilization} %`) },
   { title: "Activity", optional: true, cell: activityCell },
-  { title: "Hardware", sort: "hardware", optional: true, cell: (row) => row.hardware },
+  { title: "Hardware", sort: "hardware", optional: true, cell: (row) => h("span", { class: "status" }, row.hardware) },
   { title: "Release", sort: "release", optional: true, cell: (row) => row.release },
   { title: "Price per hour", sort: "price", numeric: true, optional: true, cell: (row) => (row.price === null ? "–" : formatMoney(row.price)) },
 ];

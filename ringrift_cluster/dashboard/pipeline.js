@@ -1,9 +1,10 @@
 // Shows the self-play, training and gating of a config, from its row in `GET /overview`.
 
-import { h, withInlineCode } from "./dom.js";
+import { h } from "./dom.js";
 import { badge, toneIcon, toneOf } from "./badges.js";
 import { sprtBar } from "./chart.js";
-import { capitalizeMessage, pluralize, shortenDigests } from "./text.js";
+import { withJobLinks } from "./job_names.js";
+import { capitalizeMessage, pluralize } from "./text.js";
 
 export const STAGE_TITLES = { selfplay: "Self-play", training: "Training", gating: "Gating" };
 /** The states of a stage that need attention, most severe first. */
@@ -29,9 +30,17 @@ function progressBar({ stage, progress, gating }, config) {
   return progress?.target > 0 && h("progress", { value: Math.min(progress.count, progress.target), max: progress.target, "aria-label": `${STAGE_TITLES[stage]} of ${config}` });
 }
 
-function summaryLink({ summary, job, gating }) {
-  const href = job ? `#job/${encodeURIComponent(job)}` : gating && `#gating/${encodeURIComponent(gating.test_id)}`;
+const jobAddress = (job) => `#job/${encodeURIComponent(job)}`;
+
+function summaryLink({ state, summary, job, gating }) {
+  const href = gating ? `#gating/${encodeURIComponent(gating.test_id)}` : state === "running" && job && jobAddress(job);
   return href ? h("a", { href }, summary) : summary;
+}
+
+/** Explain a problem in full. An ordinary wait needs only the first clause of its reason. */
+function detailLine({ state, detail, job }) {
+  if (!PROBLEM_STATES.includes(state)) return detail && h("p", { class: "detail", title: detail }, withJobLinks(capitalizeMessage(detail.split(/[:;] /)[0])));
+  return [h("p", { class: "detail" }, withJobLinks(capitalizeMessage(detail))), job && h("p", null, h("a", { href: jobAddress(job) }, "Show the log"))];
 }
 
 const stageItem = (stage, config) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
@@ -39,6 +48,6 @@ const stageItem = (stage, config) => h("li", { key: stage.stage, class: `stage $
   h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage)),
   h("p", null, summaryLink(stage)),
   progressBar(stage, config),
-  stage.detail && h("p", { class: "detail" }, withInlineCode(shortenDigests(capitalizeMessage(stage.detail)))));
+  detailLine(stage));
 
 export const stageList = ({ config, stages }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config)));

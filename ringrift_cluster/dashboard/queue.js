@@ -1,14 +1,14 @@
 // The Queue view: key metrics, pending work items and their wait reasons, active jobs, experiments and events.
 
-import { h, table, withInlineCode } from "./dom.js";
+import { h, table } from "./dom.js";
 import { withParams } from "./address.js";
 import { sparkline } from "./chart.js";
 import { eventsPanel } from "./events.js";
 import { experimentsPanel } from "./experiments.js";
-import { jobLink, workLink } from "./job_names.js";
+import { jobLink, withJobLinks, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
 import { ACTIVE_JOBS, hasScope, store } from "./polling.js";
-import { formatCompact, formatDuration, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatCompact, formatDuration, join, number, pluralize } from "./text.js";
 import { link, loading } from "./widgets.js";
 
 const MAX_NEXT_ITEMS = 8;
@@ -31,7 +31,7 @@ function queuePanel() {
           h("th", { scope: "row" }, type),
           Object.keys(COUNTED_STATUSES).map((name) => h("td", { class: "number" }, counts[name] ? itemsLink({ status: name, work_type: type }, number(counts[name])) : 0))),
         counts.pending > 0 && store.waitReasons[type] && h("tr", { key: `${type}?`, class: "reason" },
-          h("td", { colspan: 4 }, workLink(store.waitReasons[type].work, { withConfig: true }), " is waiting: ", withInlineCode(shortenDigests(store.waitReasons[type].sentence)))),
+          h("td", { colspan: 4 }, workLink(store.waitReasons[type].work, { withConfig: true }), " is waiting: ", withJobLinks(store.waitReasons[type].sentence))),
       ]))),
     pending?.items.length > 0 && [
       h("h3", null, "Next in queue"),

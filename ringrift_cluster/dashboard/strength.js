@@ -1,6 +1,6 @@
 // The home page: the headline, alerts, the rating and the pipeline of each config, utilization and cost.
 
-import { h, withInlineCode } from "./dom.js";
+import { h } from "./dom.js";
 import { alertList, collectAlerts } from "./alerts.js";
 import { toneIcon } from "./badges.js";
 import { championHistory, progressHeading } from "./champions.js";
@@ -8,10 +8,11 @@ import { configCard, configTable, matchOnlyCard } from "./config_cards.js";
 import { costPanel } from "./cost.js";
 import { rangeButtons } from "./elo_chart.js";
 import { chooseHeadline } from "./headline.js";
+import { withJobLinks } from "./job_names.js";
 import { allocationHeading, describeUtilization } from "./nodes.js";
 import { PROBLEM_STATES, findProblem } from "./pipeline.js";
 import { failedSources, store } from "./polling.js";
-import { pluralize, shortenDigests } from "./text.js";
+import { pluralize } from "./text.js";
 import { configNames, link, loading } from "./widgets.js";
 
 /** Up to this many configs all get a card. Of more configs, only the first `CARDS_BEFORE_TABLE` do. */
@@ -24,7 +25,7 @@ const MAX_CONTACT_AGE_MS = 30_000;
 function listRows() {
   const { overview, status } = store;
   return overview?.configs ?? configNames().map((config) => ({
-    config, parent: status.branches[config]?.parent, state: "unknown", activity: "", stages: [], games: 0, generations: 0, ...status.totals[config],
+    config, parent: status.branches[config]?.parent, state: "unknown", activity: "", stages: [], games: 0, promotions: 0, ...status.totals[config],
   }));
 }
 
@@ -82,7 +83,7 @@ function utilizationPanel() {
     h("progress", { value: capacity.allocated, max: capacity.total, "aria-label": `Allocated ${capacity.unit}s` }),
     h("p", { class: "dim" }, describeUtilization(capacity)),
     h("ul", { class: "needs" }, [...Map.groupBy(idleRows, withoutName)].map(([reason, group]) => h("li", { key: reason },
-      h("strong", null, group.map((row, index) => [index > 0 && ", ", link("node", row.node_id)])), ": ", withInlineCode(shortenDigests(reason))))),
+      h("strong", null, group.map((row, index) => [index > 0 && ", ", link("node", row.node_id)])), ": ", withJobLinks(reason)))),
     otherIdleCount > 0 && h("p", null, h("a", { href: "#nodes?sort=idle&descending=true" }, `${pluralize(otherIdleCount, "more node has", "more nodes have")} unallocated capacity`)),
     counts.unschedulable > 0 && h("p", null, h("a", { href: "#nodes?state=unschedulable" }, `${pluralize(counts.unschedulable, "node is", "nodes are")} unschedulable`)),
   ];

@@ -7,12 +7,10 @@ import { formatDuration, number, shortenDigests } from "./text.js";
 
 export const PAGE_SIZE = 50;
 const TYPING_DELAY_MS = 300;
-const FAILURE_STATUSES = ["failed", "lost", "expired", "unreachable"];
 
 export const link = (viewName, name) => h("a", { href: `#${viewName}/${encodeURIComponent(name)}` }, shortenDigests(name));
 export const ago = (ms) => (ms ? `${formatDuration((store.status?.clock_ms ?? ms) - ms)} ago` : "");
 export const loading = () => h("p", { class: "dim" }, "Loading…");
-export const statusLabel = (status, text = status) => h("span", { class: FAILURE_STATUSES.includes(status) ? "status bad" : "status" }, text);
 
 /** Return the width of a chart in a layout with some columns. The minimum keeps the axes valid in a collapsed window. */
 export const chartWidth = (columns = 1) => Math.max(Math.floor((Math.min(document.documentElement.clientWidth - 40, 1200) - 20 * (columns - 1)) / columns), 200);

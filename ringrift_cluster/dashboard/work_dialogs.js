@@ -1,12 +1,12 @@
 // Dialogs for a work item, for dismissing its alert, for stopping a job, for draining a node and for pausing a config.
 
-import { h, table, withInlineCode } from "./dom.js";
+import { h, table } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
 import { hasScope } from "./polling.js";
 import { withWorkDefaults } from "./api_defaults.js";
-import { describeJob, describeWork, fullName, jobLink } from "./job_names.js";
+import { describeJob, describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
 import { jobStatus, workStatus } from "./jobs.js";
-import { capitalizeMessage, formatCounts, join, number, shortenDigests } from "./text.js";
+import { capitalizeMessage, formatCounts, join, number } from "./text.js";
 import { ago, definitionList, link, valueList } from "./widgets.js";
 
 /** Build the dialog that drains or undrains a node. */
@@ -34,7 +34,7 @@ export async function workDialog(name, actionForm) {
     title: [fullName(describeWork(name)), " ", workStatus(status)],
     live: isUnfinished,
     body: [
-      h("p", { class: "lead" }, withInlineCode(shortenDigests(capitalizeMessage(why.sentence.split("\n")[0])))),
+      h("p", { class: "lead" }, withJobLinks(capitalizeMessage(why.sentence.split("\n")[0]))),
       definitionList([
         ["ID", h("code", null, name)],
         ["Type", join([spec.work_type, spec.config])],

@@ -22,7 +22,7 @@ from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -110,9 +110,9 @@ class _StageInspector:
         elif candidates := queries.candidate_digests(state, key):
             stage = replace(stage, summary=f"next: {self._name_model(candidates[0])}")
         elif tests:
-            stage = replace(stage, summary=f"regression test of {self._name_model(tests[0].spec.candidate)}")
-        elif next(self._iter_live_items(["evaluation"]), None):
-            stage = replace(stage, summary="rating matches")
+            stage = replace(stage, summary=f"regression test of {self._name_model(tests[-1].spec.candidate)}")
+        elif any(state.index.count_open_items("evaluation", key, status) for status in OPEN_WORK):
+            stage = replace(stage, summary="other matches")
         items = (item for test in tests for item in list_evaluations_of_match(state, test.spec.gauntlet))
         succeeded_at_ms = max((item.finished_at_ms for item in items if item.status is WorkStatus.COMPLETED), default=0)
         since_ms = max([succeeded_at_ms, *(test.started_at_ms for test in tests)]) if tests else state.now_ms

@@ -114,12 +114,13 @@ def test_branch_is_never_listed_as_a_separate_game(page: Page, url: str, fleet: 
     page.open(url)
     page.wait_for("#cost table")
     assert re.search(r"\b(three|3)\b", page.text("h1"), re.IGNORECASE), "the number of games"
-    assert SLOW not in page.run_script("return document.querySelector('#strength > .chart').textContent")
+    assert SLOW not in page.texts(".config-card h2 a")
+    assert page.count(f'.config-card[data-config="{GAME}"] li[data-config]') == 2
     link = f'a[href="#branches/{GAME}"]'
-    assert page.numbers(f"#strength > p {link}") == [2]
+    assert page.numbers(f".config-card {link}") == [2]
     assert page.count(f"#cost {link}") == 1
     assert SLOW not in page.text("#cost")
-    page.click(f"#strength > p {link}")
+    page.click(f".config-card {link}")
     page.wait_for_condition(
         lambda: sorted(page.texts(".branch > div > a > strong")) == ["slow", "slower"], "both branches"
     )

@@ -43,7 +43,7 @@ def test_every_rank_of_a_gang_is_linked_and_the_gang_is_one_attempt(page: Page, 
     assert page.texts("#gang td:nth-child(3)") == ["a", "b"]
     assert page.count("#attempts tbody tr") == 1
     page.follow_link("#job/w.1", "#gang")
-    page.wait_for_text("w.1:", "h1")
+    page.wait_for('#gang strong[title="w.1"]')
 
 
 def test_the_curves_of_a_gang_are_those_of_rank_0(page: Page, url: str) -> None:

@@ -22,9 +22,7 @@ def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(
         page.wait_until_loaded()
         sizes = page.run_script("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
         assert 0 < sum(sizes) < 300_000, "the size of the first load"
-        games = page.run_script(
-            "return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)"
-        )
+        games = page.texts(".config-card h2 a, #other-configs td:first-child a")
         assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
         page.follow_link("#nodes", "nav")
         page.wait_for_condition(lambda: page.numbers(".pager") == [1, 50, 500], "the first page of nodes")

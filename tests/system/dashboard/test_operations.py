@@ -306,7 +306,15 @@ def test_every_view_is_accessible(page: Page, url: str, fleet: Fleet, theme: str
         *(f"gating/{gating_match}", f"branches/{GAME}/slow"),
         *(f"models/{GAME}?selected={champion}", f"compare/{GAME}"),
     ]
-    dialogs = ["work/broken", "tournament/cup", "start-branch", f"test/{champion}", "transfer/b", "history/jobs"]
+    dialogs = [
+        "work/broken",
+        "tournament/cup",
+        f"pause-config/{GAME}",
+        "start-branch",
+        f"test/{champion}",
+        "transfer/b",
+        "history/jobs",
+    ]
     dialogs += [f"cup/{GAME}", f"keep/{champion}", "cancel-test/abtest/deeper"]
     run_command = page.browser.execute_cdp_cmd
     size = {"width": width, "height": 844, "deviceScaleFactor": 1, "mobile": width < 600}

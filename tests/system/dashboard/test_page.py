@@ -55,14 +55,14 @@ def promote(replica: MemoryReplica, number: int, digest: str) -> None:
     )
 
 
-def test_strength_view_shows_progress_utilization_and_cost(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_the_home_page_shows_progress_utilization_and_cost(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(url)
     unrated = page.wait_for_text(CONFIG, "h1")
     promote(replica, 2, "a2" * 32)
     promote(replica, 3, "a3" * 32)
     page.open(f"{url}/?again")
     assert page.wait_for_text(CONFIG, "h1") != unrated
-    assert {CONFIG, "g2", "g1"} <= set(page.wait_for("#running-tests li p").split())
+    assert "g2" in page.wait_for("[data-stage=gating] a[href^='#gating/']")
     assert CONFIG in page.text("#cost table")
     assert page.numbers("#at-work h2") == [0, 1]
     page.run_script("document.querySelector('.chart svg').focus()")
@@ -123,8 +123,8 @@ def test_queue_view_shows_pending_items_jobs_and_events(page: Page, url: str) ->
     page.open(url)
     page.follow_link("#queue", "nav")
     page.wait_for_text("sp-9", "#work-items")
-    page.wait_for_text("sp-0.1", "#active-jobs")
-    page.wait_for('#events .good + a[href^="#model/"]')  # the promotion
+    page.wait_for('#active-jobs a[href="#job/sp-0.1"]')
+    page.wait_for('#events li:has(.good) a[href^="#model/"]')  # the promotion
     page.follow_link("#nodes", "nav")
     page.wait_for_text("gpu-1", "#nodes")
     assert page.console_messages() == []
@@ -146,7 +146,7 @@ def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, repli
     page.open(f"{url}/#queue")
     page.wait_for_text("sp-9", "#work-items .reason")
     replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
-    page.refresh_until("sp-9.1", "#active-jobs")
+    page.refresh_until("sp-9", "#active-jobs")
     assert "sp-9" not in page.text("#work-items .reason")
 
 
@@ -211,9 +211,9 @@ def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: 
     page.wait_for_text("gpu-1", "#nodes")
     page.follow_link("#node/gpu-1")
     page.wait_for_text("gpu-1", "#node .lead")
-    assert page.numbers("h1") == [0, 1], "allocated GPUs and all GPUs"
+    assert page.numbers("#allocation") == [0, 1], "allocated GPUs and all GPUs"
     replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
-    page.refresh_until("sp-9.1", "#node")
+    page.refresh_until("sp-9", "#node-jobs")
     assert page.count(".timeline .bar")
     page.follow_link("#drain/gpu-1")
     page.submit("new disk")
@@ -237,8 +237,8 @@ def test_config_view_lists_generations_and_downloads_the_champion(
     promote(replica, 3, digest)
     services.files.blobs.add(weights)
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait_for_text("1,821 ± ", "h1")
-    assert page.text("#config tr:has(.champion) a") == "g4"
+    page.wait_for_text("1,821", ".rating")
+    assert page.text("#config tr:has([data-state=champion]) a") == "g4"
     page.run_script(
         "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.downloaded = text }); return '#config' }"
     )
