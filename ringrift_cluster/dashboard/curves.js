@@ -62,7 +62,7 @@ export const asValidationLine = (line) => ({
   ...line, name: join([line.name, "validation"]), dashed: true, points: line.points.map((point) => ({ ...point, hollow: true })),
 });
 
-const validationLegend = () => h("ul", { class: "key-list line-styles dim" }, h("li", null, legendMarker(0), "training"), h("li", null, legendMarker(0, true), "validation"));
+export const validationLegend = () => h("ul", { class: "key-list line-styles dim" }, h("li", null, legendMarker(0), "training"), h("li", null, legendMarker(0, true), "validation"));
 
 /** Draw the charts that `pairMetrics` returns, and a legend that they share. `linesOf` returns the lines of a metric. */
 function metricCharts(pairs, linesOf, { from = 0, to, log, height, minWidth }) {

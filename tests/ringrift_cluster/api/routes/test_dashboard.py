@@ -55,3 +55,20 @@ def test_the_files_load_only_each_other() -> None:
         assert set(loaded) <= names, path
         assert re.findall(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b", text) == []
         assert set(re.findall(r"https?://[^\s\"'`]+", text)) <= {"http://www.w3.org/2000/svg"}, path
+
+
+def test_every_imported_name_is_exported() -> None:
+    """A single missing export keeps the browser from running any of the modules."""
+    sources = {path.name: path.read_text() for path in FILES.glob("*.js")}
+    exports = {}
+    for name, source in sources.items():
+        declarations = re.findall(r"^export (?:async )?(?:\w+ (\w+)|(?:const )?[{\[](.+?)[}\]])", source, re.MULTILINE)
+        exports[name] = set(re.findall(r"\w+", " ".join(map(" ".join, declarations))))
+    missing = [
+        (name, imported)
+        for name, source in sources.items()
+        for names, module in re.findall(r'^(?:import|export) \{([^}]+)\} from "\./(.+)"', source, re.MULTILINE)
+        for imported in re.findall(r"(\w+)(?: as \w+)?", names)
+        if imported not in exports[module]
+    ]
+    assert missing == []
