@@ -128,7 +128,7 @@ test-trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard
 	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6'
 	$(BIN)/python -m pytest -q --long test-trainers tests/external/trainers
 
-test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
+test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 12 minutes
 	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
 
 test-containers: $(STAMP) ## build the image and run the Compose services and Kubernetes pods from it; needs root, buildah, debootstrap and bubblewrap

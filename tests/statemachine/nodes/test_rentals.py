@@ -3,10 +3,11 @@
 import pytest
 
 from statemachine.alarms.current import active_alarms
-from statemachine.alarms.rented_machines import TERMINATION_TIMEOUT_MS
+from statemachine.alarms.rented_machines import HELD_TIMEOUT_MS, TERMINATION_TIMEOUT_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import BLOCKED_PILOTS
 from statemachine.nodes.rentals import machine_name_prefix, matches_cluster_machine_name_format
-from statemachine.settings import Machine, Rental, Rentals, Rented
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions
 from tests.support.state_machine import change_setting, given
 
@@ -40,3 +41,19 @@ def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> No
     assert "rented-1" in found["unknown_machines"]
     assert mentions(found["machines_not_ended"], "rented-2", 60)
     assert "--retry l4" in found["machines_without_node"]
+
+
+def test_the_alerts_about_pilots_quote_the_batch_schedulers_reason() -> None:
+    held = Rental("l4", 0, 0, queued_ms=1, blocked="JobHeldAdmin", blocked_ms=1)
+    failed = Rental("a100", 0, 0, "failed", gone=True, queued_ms=1, blocked="BadConstraints", blocked_ms=1)
+    cluster = given(
+        RaiseFeatureLevel(BLOCKED_PILOTS),
+        change_setting("autoscaling", Autoscaling(enabled=True)),
+        change_setting("machine/rented-1", Machine(rented=Rented("l4"))),
+        change_setting("rentals", Rentals({"rented-1": held, "rented-2": failed}, failures={"a100": 2})),
+    )
+    assert "held_pilots" not in {alarm.kind for alarm in active_alarms(cluster.state)}
+    cluster.advance_time(HELD_TIMEOUT_MS + 1)
+    found = {alarm.kind: alarm.sentence for alarm in active_alarms(cluster.state)}
+    assert mentions(found["held_pilots"], "rented-1", "JobHeldAdmin", 10)
+    assert "BadConstraints" in found["machines_without_node"]
