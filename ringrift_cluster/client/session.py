@@ -21,7 +21,7 @@ from executors.backoff import Backoff
 from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
-from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
+from ringrift_cluster.protocol.problems import FETCHED_BYTES_HEADER, ProblemDocument, decode_problem_document
 from ringrift_cluster.protocol.voters import Leader
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
@@ -206,6 +206,7 @@ class Session:
         ambiguous_problem: ProblemDocument | None = None
         node_problem: ProblemDocument | None = None
         unreachable_leaders: set[str] = set()
+        most_fetched_bytes = 0
         while True:
             node_url = self._choose_node_url((at_leader or write) and self._is_direct)
             send = Send(
@@ -232,6 +233,9 @@ class Session:
                 node_problem = problem
             is_unsent_stream_request = opens and isinstance(response, RequestFailure) and not response.sent
             should_retry = is_transient and (retry or is_unsent_stream_request or is_unreachable_hint)
+            if (fetched_bytes := _parse_fetched_bytes(response)) > most_fetched_bytes:
+                # The node is making progress with a large file, which can take longer than any fixed limit.
+                most_fetched_bytes, start_time = fetched_bytes, self._clock()
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _parse_retry_after_seconds(response))
             if not should_retry or self._clock() + wait_s > start_time + self._get_retry_time_limit_s():
                 if ambiguous_problem is not None and write and is_transient:
@@ -407,6 +411,11 @@ def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:
         return 0.0
     text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
+
+
+def _parse_fetched_bytes(response: HttpReply | RequestFailure) -> int:
+    text = response.headers.get(FETCHED_BYTES_HEADER, "") if isinstance(response, HttpReply) else ""
+    return int(text) if text.isdecimal() else 0
 
 
 def _mention_unreachable_leader(problem: ProblemDocument, unreachable_urls: set[str]) -> ProblemDocument:

@@ -16,6 +16,8 @@ from statemachine import replica
 from statemachine.errors import UNDECODABLE, Code, Refused
 
 MEDIA_TYPE = "application/problem+json"
+#: A header of the error `saturated`: the progress of a node that must fetch an artifact before it can send it.
+FETCHED_BYTES_HEADER = "ringrift-fetched-bytes"
 
 
 @dataclass(frozen=True, slots=True)

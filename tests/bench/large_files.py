@@ -129,6 +129,7 @@ class Recorder:
         total_bytes = max(peak - idle for peak, idle in zip(peak_bytes, self._idle_bytes, strict=True))
         self.round.total_growth_bytes = max(self.round.total_growth_bytes, total_bytes)
         duration_s = time.perf_counter() - started_s
+        print(f"  {operation}: {duration_s:.1f} s, {growth_bytes / MIB:.0f} MiB", flush=True)
         self.round.operations[operation] = Measurement(duration_s, growth_bytes, slowest_write.result())
 
 
@@ -162,9 +163,12 @@ def count_elections(cluster: TestCluster) -> int:
 
 def run_round(release: Release, source: SourceFile, options: argparse.Namespace, *, all_operations: bool) -> Round:
     with releases.run_cluster(release, voters=3, configure=partial(configure_nodes, options=options)) as cluster:
-        secrets = ("--ca", str(cluster.folder / "pki/ca.crt"), "--token-file", str(cluster.folder / "token"))
+        secrets = {
+            "RINGRIFT_TLS_CA": str(cluster.folder / "pki/ca.crt"),
+            "RINGRIFT_AUTH_TOKEN": cluster.nodes["v1"].token,
+        }
         recorder = Recorder(cluster)
-        operations = Operations(release, cluster, source, recorder.measure, secrets if options.tls else ())
+        operations = Operations(release, cluster, source, recorder.measure, secrets if options.tls else {})
         result, elections = recorder.round, count_elections(cluster)
         operations.fetch()
         operations.push()

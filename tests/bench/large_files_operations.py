@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
@@ -54,13 +54,13 @@ class Operations:
         cluster: TestCluster,
         source: SourceFile,
         measure: Callable[[str], AbstractContextManager[None]],
-        client_options: Sequence[str] = (),
+        client_environment: Mapping[str, str] = {},
     ) -> None:
         self._release = release
         self._cluster = cluster
         self._source = source
         self._measure = measure
-        self._client_options = client_options
+        self._environment = {**os.environ, **client_environment}
         self._voter = cluster.nodes["v1"]
         #: The peak memory of each command line process in bytes, by operation.
         self.command_peaks: dict[str, int] = {}
@@ -119,8 +119,8 @@ class Operations:
         source, directory = self._source, self._cluster.folder
         download, backup = directory / "download", directory / "backup"
         self._set_replication(copies=0)
-        to_v1 = ("--api", self._voter.url, *self._client_options)
-        to_v2 = ("--api", self._cluster.nodes["v2"].url, *self._client_options)
+        to_v1 = ("--api", self._voter.url)
+        to_v2 = ("--api", self._cluster.nodes["v2"].url)
         self._run_command("models add", CONFIG, str(source.path), "--force", *to_v1)
         self._run_command("models get", CONFIG, source.digest, "--out", str(download), *to_v2)
         download.unlink()
@@ -190,7 +190,7 @@ class Operations:
     def _run_command(self, name: str, *arguments: str) -> None:
         command = [sys.executable, "-c", _PEAK_MEMORY_SCRIPT, *self._release.build_command(*name.split(), *arguments)]
         with self._measure(name):
-            peak_kib = subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=TIMEOUT_S).stdout
+            peak_kib = subprocess.check_output(command, env=self._environment, timeout=TIMEOUT_S)
         self.command_peaks[name] = int(peak_kib) * 1024
 
 

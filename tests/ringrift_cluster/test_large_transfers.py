@@ -19,8 +19,10 @@ from executors.storage import download, upload
 from executors.storage.download import OffsetStream
 from executors.storage.limits import RateLimiter
 from executors.storage.upload import Uploader, UploadFailed
-from ringrift_cluster.client import AsyncClient, Client
+from ringrift_cluster.client import AsyncClient, Client, Unavailable
 from ringrift_cluster.client.operations import files
+from ringrift_cluster.client.session import HttpReply, Session, Wait
+from ringrift_cluster.protocol.problems import FETCHED_BYTES_HEADER
 from statemachine.artifacts.replication import PlannedCopy
 from tests.support.storage_nodes import StorageSite
 from tests.support.waiting import wait_until_async
@@ -136,6 +138,35 @@ async def test_a_client_frees_the_chunks_of_an_upload(
         with Client("http://node", transport=transport) as client, assert_chunks_are_freed_without_gc():
             assert (await async_client.upload(path) if is_async else client.upload(path)) == "d"
     assert sum(received_sizes) == len(DATA)
+
+
+async def test_a_node_reports_the_progress_of_a_fetch_to_a_client(transfer: Transfer) -> None:
+    transfer.target.storage.start_fetch_for_client = lambda digest: None  # type: ignore[method-assign]
+    async with transfer.hold_fetch():
+        response = await transfer.holder.site.http.get(f"{transfer.url}/artifacts/{transfer.digest}?bring=true")
+    assert response.status_code == 503
+    assert 0 < int(response.headers[FETCHED_BYTES_HEADER]) <= len(DATA) // 2
+
+
+@pytest.mark.parametrize(("progress_until_s", "expected_end_s"), [(0, 30), (600, 630)])
+def test_a_client_waits_as_long_as_the_fetch_of_its_node_advances(progress_until_s: int, expected_end_s: int) -> None:
+    now_s = 0.0
+    flow = Session("http://node", retry_s=30.0, clock=lambda: now_s).send_request("GET", "/artifacts/digest")
+
+    def run_flow() -> None:
+        nonlocal now_s
+        step = next(flow)
+        while now_s < 2 * expected_end_s:
+            if isinstance(step, Wait):
+                now_s += step.seconds
+                step = flow.send(None)
+            else:
+                headers = {FETCHED_BYTES_HEADER: str(int(min(now_s, progress_until_s)))}
+                step = flow.send(HttpReply(503, headers, b'{"code": "saturated", "status": 503}'))
+
+    with pytest.raises(Unavailable):
+        run_flow()
+    assert now_s == pytest.approx(expected_end_s, abs=10)
 
 
 async def test_the_push_of_a_truncated_file_fails(transfer: Transfer) -> None:

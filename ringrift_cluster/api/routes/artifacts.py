@@ -37,7 +37,7 @@ from ringrift_cluster.protocol.artifacts import (
 )
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
-from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
+from ringrift_cluster.protocol.problems import FETCHED_BYTES_HEADER, ClientDisconnected, Problem
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.artifacts import (
@@ -117,7 +117,8 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     the copies.
 
     If the node has no copy but can access an object store that has one, it fetches the artifact from the store. With
-    `bring`, it also fetches from other nodes. The node returns 503 until the fetch is complete.
+    `bring`, it also fetches from other nodes. The node returns 503 until the fetch is complete, with its progress in
+    the header `Ringrift-Fetched-Bytes`.
 
     Downloading project code requires a token with the `node` scope; a read-only token is not sufficient.
     """
@@ -132,7 +133,9 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
         own_node_id = services.replica.status().node_id
         can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and locations.holders)
         if can_fetch and services.files.start_fetch(digest):
-            raise Problem("saturated", f"this node is still fetching artifact {digest}; retry shortly")
+            fetched_bytes = await asyncio.to_thread(services.files.uploads.count_fetched_bytes, digest)
+            detail = f"this node is still fetching artifact {digest}; retry shortly"
+            raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
         addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
         hint = "; add `?bring=true` to fetch it through this node" if locations.holders and not query.bring else ""
         raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}{hint}")
