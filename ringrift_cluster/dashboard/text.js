@@ -44,7 +44,7 @@ export const spellNumber = (value) => NUMBER_WORDS[value] ?? number(value);
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** Capitalize a message, unless its first word looks like an identifier, such as a node name. */
-export const capitalizeMessage = (text) => (/^[a-z]+ [a-z]/.test(text) ? capitalize(text) : text);
+export const capitalizeMessage = (text) => (/^[a-z]+ (?!is |has |needs )[a-z]/.test(text) ? capitalize(text) : text);
 
 /** Format a list as "a", "a and b" or "a, b and 7 more". */
 export function formatList(names, limit = 4) {

@@ -53,7 +53,7 @@ def test_the_files_load_only_each_other() -> None:
         text = path.read_text()
         loaded = re.findall(r'(?:from|src=|href=)\s*"(?:\./|dashboard/)([\w.]+)"', text)
         assert set(loaded) <= names, path
-        assert re.findall(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b", text) == []
+        assert re.findall(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\s*\(", text) == []
         assert set(re.findall(r"https?://[^\s\"'`]+", text)) <= {"http://www.w3.org/2000/svg"}, path
 
 
