@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import shlex
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -90,7 +91,8 @@ def choose_game_project(client: Client, config: str, game: CheckedGameModule) ->
         if versions.selected != game.packed.version.digest:
             raise fail(
                 f"the config {config} already exists with another version of the game; choose another name, or "
-                f"upload this version with `ringrift-node projects update {game.path} --project {name}`.",
+                f"upload this version with `ringrift-node projects update {shlex.quote(str(game.path))} "
+                f"--project {name}`.",
                 EXIT_REFUSED,
             )
         return name

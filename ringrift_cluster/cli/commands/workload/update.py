@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
@@ -80,7 +81,8 @@ def upload_project_code(
                         f"{local_project.checkout} was registered with --in-place, "
                         "so new jobs already use its current files"
                     )
-                raise BadProject(f"{problem}; run `ringrift-node projects add {checkout}` to upload a first version")
+                directory = shlex.quote(str(checkout))
+                raise BadProject(f"{problem}; run `ringrift-node projects add {directory}` to upload a first version")
             local_project = replace(local_project, cluster_project_name=name)
             packed = code_versions.pack_project(local_project, Path(temp_dir))
             selected_version = setting_changes.find_active_code_version(current_settings, name)
