@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 import click
 from click.core import ParameterSource
 
-from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.render.styles import Styled
 from ringrift_cluster.compat.cli_names import standardize_command
 
@@ -67,10 +66,11 @@ def _complete_command(context: click.Context, suggestion: str) -> str:
     if not (given_options or given_machines) or "--help" in words:
         return suggestion
     command, path = context.find_root().command, []
-    while words and isinstance(command, Group) and (subcommand := command.find_command(words[0])):
+    lookup = click.Context(command, resilient_parsing=True)  # An unknown word is no error.
+    while words and isinstance(command, click.Group) and (subcommand := command.get_command(lookup, words[0])):
         command = subcommand
         path.append(words.pop(0))
-    if isinstance(command, Group) and words and not words[0].startswith("-"):
+    if isinstance(command, click.Group) and words and not words[0].startswith("-"):
         return suggestion  # The subcommand is a placeholder, or belongs to another release.
 
     source_path = " ".join(standardize_command(_get_command_path(context)))
