@@ -227,6 +227,10 @@ FOREIGN_OPTIONS = {
     "--no-auto-tune-batch-size",
     "--held-up",
     "--every",
+    # The options of Slurm's sbatch.
+    *("--ntasks", "--ntasks-per-node", "--ntasks-per-gpu", "--tres-per-task", "--exclusive", "--overcommit"),
+    *("--cpus-per-task", "--cpus-per-gpu", "--mincpus", "--mem", "--mem=0", "--mem-per-cpu", "--mem-per-gpu"),
+    *("--gres", "--gpus-per-node", "--gpus-per-task", "--gpus-per-socket", "--sockets-per-node"),
 }
 
 
