@@ -67,13 +67,14 @@ export function findSurfaceExtent(layout) {
 /**
  * Place the names of the columns and rows, as {axis, text, x, y}. A game without coordinates gets numbers.
  *
- * The names of a rhombus continue its slanted columns and rows. The columns of other boards are named at the bottom.
+ * The columns of a rhombus are named above their first cells, and those of other boards at the bottom.
  */
 export function placeCoordinates(layout, appearance, fontSize) {
   const gap = CELL_SIZE / 2 + RIM + 0.9 * fontSize;
   const hasRows = appearance.rows || (layout.kind !== "hex" && appearance.surface !== "frame");
   const columns = [...Map.groupBy(layout.cells, ({ column }) => column)].map(([column, cells]) => {
-    const [x, y] = layout.kind === "rhombus" ? layout.locate(-GOAL_DISTANCE - fontSize / CELL_SIZE, column) : [cells[0].center[0], Math.max(...cells.map(({ center }) => center[1])) + gap];
+    const [x, top] = cells[0].center;
+    const y = layout.kind === "rhombus" ? top - gap - 3 : Math.max(...cells.map(({ center }) => center[1])) + gap;
     return { axis: "column", text: appearance.columns?.[column] ?? column + 1, x, y };
   });
   const rows = [...Map.groupBy(hasRows ? layout.cells : [], ({ row }) => row)].map(([row, cells]) => {

@@ -1,7 +1,7 @@
 // Renders a position that a game engine printed as SVG: the surface, the pieces, the last move and the move probabilities.
 
 import { h, svg } from "./dom.js";
-import { cellKey, layOutBoard, nameCell } from "./board_geometry.js";
+import { CELL_SIZE, cellKey, layOutBoard, nameCell } from "./board_geometry.js";
 import { colorClass, drawPiece } from "./board_pieces.js";
 import { drawSurface, findSurfaceExtent, placeCoordinates, surfaceOf } from "./board_surfaces.js";
 
@@ -54,6 +54,13 @@ function fitPoints(points) {
   return { viewBox: [left - 2, top - 2, width, height].map((value) => value.toFixed(1)).join(" "), width: Math.round(width * MAX_SCALE) };
 }
 
+/** Choose the size of the coordinates in the board's units, so that they are about 13 pixels high on any board. */
+function chooseFontSize({ kind, width, height }) {
+  const [across, down] = [width + (kind === "rhombus" ? height / 2 : 0), height].map((cells) => CELL_SIZE * (cells + 1));
+  const scale = Math.min(Math.min(innerWidth - 50, 780) / across, 560 / down, MAX_SCALE);
+  return Math.min(13 / scale, 22);
+}
+
 /** Draw the rows of a text board as a picture that scales with its container. */
 function drawTextThumbnail(lines, label) {
   const width = Math.max(...lines.map((line) => line.length), 1);
@@ -82,7 +89,7 @@ export function board(position, { appearance = {}, label, lastMove = [], showsPo
   const pendingCells = findCells((pending?.cells ?? []).map(cellKey));
   // Stones get a dot. A dot would cover other pieces, so their cells are tinted instead.
   const hasDot = movedCells.length === 1 && (appearance.pieces ?? "stones") === "stones" && /[1-9]/.test(movedCells[0].symbol) && !labels.has(movedCells[0].key);
-  const fontSize = Math.min(Math.max(0.95 * Math.max(layout.width * (layout.kind === "rhombus" ? 1.5 : 1), layout.height) + 2, 7), 20);
+  const fontSize = chooseFontSize(layout);
   const coordinates = isThumbnail ? [] : placeCoordinates(layout, appearance, fontSize);
   const extent = [...findSurfaceExtent(layout), ...coordinates.flatMap(({ x, y }) => [[x - fontSize, y - fontSize / 2], [x + fontSize, y + fontSize / 2]])];
 

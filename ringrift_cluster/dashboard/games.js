@@ -51,14 +51,17 @@ function modelTable(config, files, selectedFile) {
 /** Render the menu of files and the links to the neighboring games. */
 function gameNavigation(config, files, selectedFile, gameNumber) {
   const gameCount = files.find(({ file }) => file === selectedFile)?.games ?? 0;
-  const gameLink = (title, to, isEnabled) => (isEnabled ? h("a", { key: title, class: "button", href: gameAddress(config, selectedFile, to) }, title) : h("button", { key: `no ${title}`, disabled: true }, title));
+  const gameLink = (arrow, label, to, isEnabled) => (isEnabled ? h("a", { key: label, class: "button", href: gameAddress(config, selectedFile, to), "aria-label": label, title: label }, arrow)
+    : h("button", { key: `no ${label}`, disabled: true, "aria-label": label }, arrow));
   const options = files.map((entry) => [entry.file, join([formatFileTime(entry), entry.model, entry.games && pluralize(entry.games, "game")])]);
   if (!files.some(({ file }) => file === selectedFile)) options.push([selectedFile, "Another file"]);
   return h("div", { key: "navigation", class: "game-navigation" },
     h("select", { name: "file", "aria-label": "File", controlled: true, onchange: ({ target }) => { location.hash = gameAddress(config, target.value, 1); } },
       options.map(([value, title]) => h("option", { value, selected: value === selectedFile }, title))),
-    h("span", { class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""}`),
-    gameLink("Previous game", gameNumber - 1, gameNumber > 1), gameLink("Next game", gameNumber + 1, !gameCount || gameNumber < gameCount),
+    h("span", { class: "game-number" },
+      gameLink("‹", "Previous game", gameNumber - 1, gameNumber > 1),
+      h("span", { key: "number", class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""}`),
+      gameLink("›", "Next game", gameNumber + 1, !gameCount || gameNumber < gameCount)),
     hasScope("submit") && !store.status.evaluation_only_configs.includes(config) && h("a", { key: "play", class: "button play-link", href: `#play/${encodeURIComponent(config)}` }, "Play against the champion"));
 }
 

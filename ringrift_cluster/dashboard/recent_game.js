@@ -13,13 +13,18 @@ import { join } from "./text.js";
 const REFRESH_INTERVAL_MS = 5 * 60_000;
 /** The interval while a config has no stored game. Listing the files starts no program. */
 const EMPTY_INTERVAL_MS = 20_000;
-const STORAGE_PREFIX = "ringrift-recent-game/";
+const CHECK_DELAY_MS = 150;
+/** A proxy can serve several clusters under different paths of one origin. */
+const STORAGE_PREFIX = `ringrift-recent-game${location.pathname}`;
 /** A larger text board is unreadable as a thumbnail. */
 const MAX_TEXT_ROWS = 24;
 
 /** For each config: when to look for a newer game, the last file that was tried, its model, and its game if readable. */
 const entries = new Map();
 const loadingConfigs = new Set();
+
+/** The totals count only self-play, so they do not include the games of a config that only plays tests. */
+const canHaveGames = (config) => store.status.totals[config]?.games > 0 || store.status.evaluation_only_configs.includes(config);
 
 function findEntry(config) {
   if (!entries.has(config)) entries.set(config, JSON.parse(sessionStorage.getItem(STORAGE_PREFIX + config)));
@@ -66,7 +71,7 @@ async function loadNewestGame(config) {
 function loadVisibleGames() {
   for (const { dataset: { config } } of document.querySelectorAll(".recent-game")) {
     const isDue = (findEntry(config)?.dueMs ?? 0) <= Date.now();
-    if (!isDue || loadingConfigs.has(config) || !store.status.totals[config]?.games || !isOnScreen(config)) continue;
+    if (!isDue || loadingConfigs.has(config) || !canHaveGames(config) || !isOnScreen(config)) continue;
     loadingConfigs.add(config);
     runInTurn(() => isOnScreen(config) && loadNewestGame(config)).finally(() => loadingConfigs.delete(config));
   }
@@ -74,10 +79,12 @@ function loadVisibleGames() {
 
 let checkTimer = 0;
 
-/** Look for boards to load once the page has been drawn or has stopped scrolling. */
+/** Look for boards to load shortly after the page has been drawn or scrolled. */
 function scheduleCheck() {
-  clearTimeout(checkTimer);
-  checkTimer = setTimeout(loadVisibleGames, 150);
+  checkTimer ||= setTimeout(() => {
+    checkTimer = 0;
+    loadVisibleGames();
+  }, CHECK_DELAY_MS);
 }
 
 addEventListener("scroll", scheduleCheck, { passive: true });
@@ -93,6 +100,6 @@ export function recentGame(config) {
   if (entry?.game) {
     return figure(h("a", { class: "picture", href: gameAddress(config, entry.game.file, entry.game.number) }, thumbnail(entry.game)), join([entry.model, describeGame(entry.game)]));
   }
-  const caption = !store.status.totals[config]?.games ? "No games yet" : !entry ? "Loading a game…" : entry.hasFiles ? h("a", { href: gameAddress(config) }, "No board to show") : "No stored games";
+  const caption = !canHaveGames(config) ? "No games yet" : !entry ? "Loading a game…" : entry.hasFiles ? h("a", { href: gameAddress(config) }, "No board to show") : "No stored games";
   return figure(h("div", { class: "picture" }, emptyBoard()), caption);
 }

@@ -205,7 +205,7 @@ def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> P
             f"{file} has an unknown top-level field {unknown_field!r}"
             f"{known_names_hint(unknown_field, top_level_fields)}"
         )
-    evaluation_only = programs.keys() == {"evaluation"}
+    evaluation_only = programs.keys() - {SHOW} == {"evaluation"}
     if not evaluation_only and (missing := next((name for name in STAGES if name not in programs), "")):
         close_names = find_similar_names(missing, programs.keys() - {*STAGES}, most=1)
         suggestion = "".join(f" ([{name}] may be a misspelling of it)" for name in close_names)
@@ -308,7 +308,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
             stages[stage.name]["needs"] = needs
     if project.evaluation_only:
         # The setting requires the other stages, but never runs them.
-        stages = dict.fromkeys(STAGES, stages["evaluation"])
+        stages = dict.fromkeys(STAGES, stages["evaluation"]) | stages
     names = [*stages]
     preprocessing = names[names.index("selfplay") + 1 : names.index("training")]
     later = names[names.index("training") + 1 : names.index("evaluation")]

@@ -99,14 +99,17 @@ def run_stage_trials(
     """
     outputs: dict[str, tuple[TrialOutputFile, ...]] = {}
     selfplay_counts: dict[str, int] = {}
+    # Such a project has no engine until a user adds a model.
+    has_no_engine = project.evaluation_only and project.build.model and not project.build.run
 
     def run_stage_trial(stage: ProjectStage) -> StageResult:
         if stage.name == SHOW:
             program = prepare_trial_program(stage, project, {})
-            games = (
-                *select_paths_by_kind(outputs["selfplay"], RECORDS),
-                *select_paths_by_kind(outputs["selfplay"], "games"),
-            )[0]
+            files = outputs["evaluation" if project.evaluation_only else "selfplay"]
+            games = next(iter((*select_paths_by_kind(files, RECORDS), *select_paths_by_kind(files, "games"))), None)
+            if games is None:
+                problem = "[evaluation] stored no games to show; declare them in its `outputs` with the kind `records`"
+                return StageResult(stage.name, stage.template, "" if has_no_engine else problem)
             return _trial_run_game_viewer_command(stage, program, games, key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
             model = Path(select_main_output_path("initial", outputs["initial"]))
@@ -117,8 +120,8 @@ def run_stage_trials(
         record = passed.build_record_file_name(stage, params, inputs) if passed and run else ""
         if passed and record and (earlier := _decode_cached_trial_result(passed.read_record(record))):
             return earlier
-        if project.evaluation_only and project.build.model and not project.build.run:
-            return StageResult(stage.name, stage.template)  # There is no engine until a user adds a model.
+        if has_no_engine:
+            return StageResult(stage.name, stage.template)
         try:
             program = prepare_trial_program(stage, project, inputs, run=run)
             trial = Trial(place / stage.name, program, params, inputs, config=key, gpus=stage.trial_gpus)
@@ -170,6 +173,14 @@ def run_stage_trials(
         observer.on_trial_finished(result)
         return result
 
+    if project.evaluation_only:
+        for stage in project.stages:
+            if interrupted():
+                return
+            yield (result := run_and_record_trial(stage))
+            if result.problem:
+                return
+        return
     evaluation = next(stage for stage in project.stages if stage.name == "evaluation")
     evaluation_future: Future[StageResult] | None = None
     with ThreadPoolExecutor(1) as pool:
@@ -181,7 +192,7 @@ def run_stage_trials(
                 break
             if stage.name == "initial" and can_run_trials_in_parallel(project, cores):
                 evaluation_future = pool.submit(run_and_record_trial, evaluation)
-        if ("initial" in outputs or project.evaluation_only) and not interrupted():
+        if "initial" in outputs and not interrupted():
             yield evaluation_future.result() if evaluation_future else run_and_record_trial(evaluation)
 
 
@@ -231,7 +242,7 @@ def _trial_run_game_viewer_command(
     run: bool,
     interrupted: Callable[[], bool],
 ) -> StageResult:
-    """Try the `show` stage on the first game of the self-play trial."""
+    """Try the `show` stage on the first game of an earlier trial."""
     started_at = time.monotonic()
     try:
         positions = (

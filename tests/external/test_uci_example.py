@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.client import Client
 from tests.external.uci.example import EXAMPLE, FASTCHESS, STOCKFISH, needs_fastchess, read_tags
 from tests.ringrift_cluster.projects.test_checkout_files import git
 from tests.support.node_processes import TestCluster
@@ -69,8 +70,12 @@ def test_one_command_tests_a_patch_on_a_real_node(
         )
         clock = wait_until(lambda: finished("c"), "the test with a clock", 600.0)
         abtest("games", "c", "--out", str(tmp_path / "clock.pgn"))
+        with Client(cluster.nodes["v1"].url) as client:
+            shown = client.game(client.games("chess").files[0].file, last=1)
     finally:
         cluster.stop()
+    assert shown.result
+    assert (len(shown.positions[0].players), len(shown.positions[0].board)) == (2, 8)
     assert (patch["winner"], 2 * sum(patch["pairs"])) == (patch["a"], patch["games"])
     assert not any(patch["counts"].get(name) for name in ("crashes_a", "crashes_b", "time_losses_a", "time_losses_b"))
     openings = Counter(read_tags(tmp_path / "patch.pgn", "FEN"))

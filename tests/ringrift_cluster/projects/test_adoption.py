@@ -101,6 +101,30 @@ def test_a_program_that_prints_games_is_tried_on_those_of_the_selfplay(checkout:
     assert not shown.counts
 
 
+@pytest.mark.parametrize("outputs", ['[{ glob = "games.pgn", kind = "records" }]', "[]"])
+def test_a_project_without_training_shows_the_games_of_its_evaluation(
+    checkout: Path, tmp_path: Path, outputs: str
+) -> None:
+    (checkout / manifest.FILE).write_text(
+        f"""configs = ["chess"]
+        [evaluation]
+        shell = true
+        run = "cp position.json {{out}}/games.pgn; echo {{a}} {{b}} 1 0"
+        summary = '(?P<wins>[0-9]+) (?P<losses>[0-9]+)$'
+        outputs = {outputs}
+        [show]
+        run = "sed -n {{number}}p {{games}}"
+        """
+    )
+    (checkout / "position.json").write_text('{"board": ["."]}')
+    project = manifest.load_project(checkout, sys.executable)
+    config = manifest.build_game_config(project, "chess")
+    assert (config.evaluation_only, config.show is not None) == (True, True)
+    evaluation, shown = run_stage_trials(project, "chess", sys.executable, tmp_path / "runs", run=True)
+    assert not evaluation.problem
+    assert (bool(shown.problem), shown.counts) == ((True, {}) if outputs == "[]" else (False, {"positions": 1}))
+
+
 def test_a_program_that_people_play_against_is_tried_on_the_first_model(checkout: Path, tmp_path: Path) -> None:
     (checkout / manifest.FILE).write_text(FILE + """[play]\nrun = "python sticks.py {model}" """)
     sticks.program(checkout)
