@@ -131,16 +131,26 @@ test-trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard
 test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 12 minutes
 	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
 
-test-containers: $(STAMP) ## build the image and run the Compose services and Kubernetes pods from it; needs root, buildah, debootstrap and bubblewrap
-	tests/external/containers/build_image.sh .venv-containers
-	tests/external/containers/isolate.sh .venv-containers $(BIN)/python -m pytest -q --long test-containers tests/external/containers $(ARGS)
+# The next three targets share their images and programs. CONTRIBUTING.md lists the packages that they need.
+RUNTIMES := .venv-runtimes
+ISOLATE := tests/external/containers/isolate.sh
+BUILD_IMAGE := $(ISOLATE) --host-network $(RUNTIMES) tests/external/containers/build_images.sh
 
-test-manifests: $(STAMP) .venv-manifests/bin/kubectl ## validate the manifests with kube-apiserver and Docker Compose; downloads with micromamba
-	PATH="$(CURDIR)/.venv-manifests/bin:$$PATH" $(BIN)/python -m pytest -q --long test-manifests tests/external/containers
+test-containers: $(STAMP) $(RUNTIMES)/programs/bin/docker ## follow the Docker page with Docker Compose and podman; needs root (ARGS="-s" shows the commands)
+	$(BUILD_IMAGE) node
+	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-containers tests/external/containers $(ARGS)
 
-.venv-manifests/bin/kubectl:
-	micromamba create --quiet --yes --prefix $(CURDIR)/.venv-manifests --channel conda-forge \
-		docker-compose etcd kubernetes-client kubernetes-server
+test-systemd: $(STAMP) ## install, update, reboot and uninstall nodes under systemd in podman containers; needs root
+	$(BUILD_IMAGE) host
+	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-systemd tests/external/containers $(ARGS)
+
+test-kubernetes: $(STAMP) $(RUNTIMES)/programs/bin/docker ## follow the Kubernetes page with a real kubelet; needs root
+	$(BUILD_IMAGE) node
+	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-kubernetes tests/external/containers $(ARGS)
+
+$(RUNTIMES)/programs/bin/docker:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(RUNTIMES)/programs --override-channels --channel conda-forge \
+		docker-cli docker-compose etcd kubernetes-client=1.34 kubernetes-node=1.34 kubernetes-server=1.34
 
 test-openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generate a client with openapi-python-client and use it against a node
 	$(LONG_TESTS)

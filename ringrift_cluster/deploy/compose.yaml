@@ -32,16 +32,10 @@ x-voter: &voter
   depends_on:
     credentials: {condition: service_completed_successfully}
   healthcheck:
-    test:
-      - CMD
-      - python3
-      - -c
-      - |
-        import ssl, urllib.request
-        context = ssl.create_default_context(cafile="/etc/ringrift/ca.crt")
-        urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-        ).open("https://127.0.0.1:8770/ready")
+    # This is a shell command, because the Docker API of podman 4 splits the arguments of CMD at spaces.
+    test: >-
+      SSL_CERT_FILE=/etc/ringrift/ca.crt no_proxy=127.0.0.1
+      python3 -c "from urllib.request import urlopen; urlopen('https://127.0.0.1:8770/ready')"
     interval: 10s
     timeout: 10s
     start_period: 2m
@@ -108,6 +102,10 @@ services:
     restart: unless-stopped
     depends_on:
       join: {condition: service_completed_successfully}
+      # Compose stops services in reverse order, and the follower needs a quorum to hand over its work.
+      voter-1: {condition: service_started}
+      voter-2: {condition: service_started}
+      voter-3: {condition: service_started}
     environment:
       RINGRIFT_JOIN_FILE: /etc/ringrift/value
       # The handover must end before stop_grace_period does.

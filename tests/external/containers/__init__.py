@@ -1,1 +1,1 @@
-"""Tests of the image, the Compose file and the Kubernetes manifests: `make test-containers`, `make test-manifests`."""
+"""Tests with real runtimes: `make test-containers`, `make test-systemd` and `make test-kubernetes`."""

@@ -59,12 +59,18 @@ def require_git_history() -> str:
     return "" if (ROOT / ".git").exists() else "needs a Git clone, for the earlier release"
 
 
+def require_cgroup_v1() -> str:
+    return "" if Path("/sys/fs/cgroup/memory").is_dir() else "needs cgroup v1"
+
+
 def require_no_systemd() -> str:
     return "needs a machine without systemd, because it would install units" if SYSTEMD_RUNTIME_DIR.is_dir() else ""
 
 
 _BROWSER = "chromium-headless-shell or chromium or chromium-browser or google-chrome"
 _MICROMAMBA = require_programs("micromamba")
+_PODMAN = (require_root, require_cgroup_v1, require_programs("podman", "runc", "debootstrap", "ip", "unshare"))
+_PODMAN_NETWORK = require_programs("/usr/lib/podman/netavark", "iptables")
 _GTP_ENGINES = require_programs("/usr/games/gnugo", "/usr/games/gtp-rhino")
 
 #: The checks in the order in which they run: first the core of the product, last the checks that take longest.
@@ -96,8 +102,12 @@ CHECKS = (
     Check("test-old-python", (require_programs(os.environ.get("PYTHON310") or "python3.10"),)),
     Check("test-uci", (require_programs("/usr/games/stockfish"),)),
     Check("test-gtp", (_GTP_ENGINES,)),
-    Check("test-manifests", (_MICROMAMBA,)),
-    Check("test-containers", (require_root, require_programs("buildah", "debootstrap", "bwrap", "ip", "unshare"))),
+    Check(
+        "test-containers",
+        (*_PODMAN, _PODMAN_NETWORK, _MICROMAMBA, require_programs("/usr/lib/podman/aardvark-dns", "cc")),
+    ),
+    Check("test-systemd", (*_PODMAN, _PODMAN_NETWORK, require_programs("ssh"))),
+    Check("test-kubernetes", (*_PODMAN, _MICROMAMBA, require_programs("containerd", "dnsmasq", "/usr/lib/cni/bridge"))),
     Check(
         "test-slurm",
         (

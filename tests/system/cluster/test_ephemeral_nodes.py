@@ -1,10 +1,9 @@
-"""Ephemeral nodes as real processes: the handover, an empty disk, the time limit, and PID 1 with a read-only root."""
+"""Ephemeral nodes as real processes: the handover, an empty disk and the time limit."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -57,8 +56,8 @@ class Site:
         self.token = voter.post("/tokens", {"name": self.name, "scope": "join", "uses": 1}).json()["secret"]
         (folder / "tmp").mkdir()
 
-    def start(self, *flags: str, launcher: tuple[str, ...] = (), ephemeral: bool = True) -> subprocess.Popen[bytes]:
-        command = [*launcher, sys.executable, "-m", "ringrift_cluster", "serve", "--node-id", self.name]
+    def start(self, *flags: str, ephemeral: bool = True) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "ringrift_cluster", "serve", "--node-id", self.name]
         command += ["--ephemeral"] if ephemeral else []
         command += ["--cluster", self.voter.cluster, "--disk-floor-percent", "0", *flags]
         variables = {"RINGRIFT_JOIN_TOKEN": self.token, "TMPDIR": str(self.folder / "tmp")}
@@ -216,24 +215,3 @@ def test_a_permanent_follower_that_stops_its_jobs_saves_them_and_leaves(
     assert not site.table("tokens")[f"node:{site.name}"]["ended"]
     (checkpoint,) = (row for row in site.table("artifacts").values() if row["job"].startswith(site.name))
     assert "v1" in checkpoint["holders"]
-
-
-@pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
-def test_as_pid_1_with_a_read_only_root_the_node_reaps_orphans_and_hands_over(site: Site):
-    site.submit()
-    folder = str(site.folder)
-    sandbox = ("bwrap", "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc", "--bind", folder, folder)
-    container = site.start(launcher=(*sandbox, "--unshare-pid", "--as-pid-1"))
-    site.wait_for_start(1)
-    (init,) = psutil.Process(container.pid).children()
-    (node,) = init.children()
-    (shim,) = node.children()
-    orphans = shim.children()
-    shim.kill()
-    wait_until(lambda: not any(orphan.is_running() for orphan in orphans), "the orphans to be reaped")
-    site.wait_for_start(2)
-    init.terminate()
-    assert container.wait(25) == 0
-    site.start()
-    site.wait_for_start(3)
-    assert site.steps("resumed")[2] == site.steps("saved")[-1]
