@@ -101,7 +101,7 @@ def test_population_shows_its_members_and_rounds(page: Page, url: str, fleet: Fl
         fleet.run_round()
     page.open(f"{url}/#branches/{GAME}/rates")
     page.wait_for_text("1e-4..1e-2,log", "#branches")
-    assert page.count("#branches .part:not(.runs) tbody tr") == 1, "one round"
+    assert page.count("#branches .card:not(.runs) tbody tr") == 1, "one round"
     assert "rates-3" in page.text("#branches .runs")
 
 

@@ -36,7 +36,7 @@ def test_dashboard_shows_new_leader_unreachable_voters_and_recovery_steps(page: 
         assert {name for name in ("v1", "v2", "v3") if name in page.text("#standstill h1")} == {old.name, new.name}
         assert page.numbers("#standstill .steps") == [1], "the number of additional voters needed for a quorum"
         page.refresh_until("1", "#cluster h1.bad")
-        assert page.count("#voters .bad") == 2
+        assert page.count("#voters .badge.bad") == 2
         assert not page.count('.stale, a[href^="#transfer/"]'), "the view is current, but offers no transfer"
         page.follow_link("#queue", "nav")
         page.wait_for(".stale")

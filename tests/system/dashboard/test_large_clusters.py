@@ -18,7 +18,7 @@ def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(
         page.open(url)
         page.wait_for_condition(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
         requests = page.run_script("return performance.getEntriesByType('resource').map((entry) => entry.name)")
-        assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
+        assert not [path for path in requests if "pipeline/status" in path], "it explains every idle stage"
         page.wait_until_loaded()
         sizes = page.run_script("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
         assert 0 < sum(sizes) < 300_000, "the size of the first load"
