@@ -10,6 +10,9 @@ export const appearanceOf = (positions) => positions[0].appearance ?? {};
 /** Count the moves of a game, including those of an opening that its positions omit. */
 export const countMoves = (positions) => (positions[0].ply ?? 0) + positions.length - 1;
 
+/** Format the length of a game. In chess, a move consists of two plies, one by each player. */
+export const describeLength = (positions, count = countMoves(positions)) => (appearanceOf(positions).pieces === "chess" ? pluralize(count, "ply", "plies") : pluralize(count, "move"));
+
 /** Return whether a game is the text of a record, such as PGN, instead of a sequence of positions. */
 export const isRecordText = ({ positions, result }) => !countMoves(positions) && positions[0].grid === "text" && !result;
 
@@ -29,11 +32,16 @@ export function describeOutcome(game) {
 /** Describe the outcome and the length, such as "Black won in 31 moves". */
 export function describeGame(game) {
   const outcome = describeOutcome(game);
-  const length = pluralize(countMoves(game.positions), "move");
+  const length = describeLength(game.positions);
   return outcome ? `${outcome} ${outcome.endsWith("won") ? "in" : "after"} ${length}` : `A game of ${length}`;
 }
 
-/** Name the move that was played from a position. A remark in parentheses after the name is left out. */
-export function nameMove(appearance, { text, move = [] }) {
-  return text?.replace(/ \(.*\)$/s, "") || move.map((cell) => nameCell(appearance, cell)).join(" to ") || "a move";
+/** Describe the move that was played from a position, by the program's text or else by its cells. */
+export function describeMove(appearance, { text, move = [] }) {
+  if (!text) return move.map((cell) => nameCell(appearance, cell)).join(" to ") || "a move";
+  // A bare number next to a move number would be unclear.
+  return appearance.surface === "frame" && /^\d+( \(|$)/.test(text) ? `column ${text}` : text;
 }
+
+/** Name a move without the remark in parentheses that can follow its name. */
+export const nameMove = (appearance, position) => describeMove(appearance, position).replace(/ \(.*\)$/s, "");

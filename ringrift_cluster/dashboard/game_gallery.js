@@ -2,7 +2,7 @@
 // A game's length and scores are known only after a node has read the game, so sorting uses a sample.
 
 import { h } from "./dom.js";
-import { countMoves, describeOutcome, findWinners, gameAddress, isRecordText } from "./game_facts.js";
+import { countMoves, describeLength, describeOutcome, findWinners, gameAddress, isRecordText } from "./game_facts.js";
 import { readGame, runInTurn, thumbnail } from "./game_previews.js";
 import { join, number, pluralize } from "./text.js";
 
@@ -58,7 +58,7 @@ function chooseNumbers(gameCount, current) {
 
 function tile(config, gameNumber, preview, isCurrent) {
   const game = preview?.game;
-  const details = game && (SORT_ORDERS[selectedOrder]?.describe?.(preview) ?? pluralize(countMoves(game.positions), "move"));
+  const details = game && (SORT_ORDERS[selectedOrder]?.describe?.(preview) ?? describeLength(game.positions));
   return h("li", { key: `game ${gameNumber}` }, h("a", { class: "game-tile", href: gameAddress(config, gallery.file, gameNumber), "aria-current": isCurrent ? "true" : null },
     h("span", { class: "picture" }, game && !isRecordText(game) && thumbnail(game)),
     h("strong", null, (game && describeOutcome(game)) || `Game ${number(gameNumber)}`),

@@ -6,6 +6,7 @@ import { colorClass, nameSide, pieceIcon } from "./board_pieces.js";
 import { appearanceOf, nameMove } from "./game_facts.js";
 import { number } from "./text.js";
 
+const MAX_INLINE_NAME_LENGTH = 20;
 const GOALS = { "top-bottom": "top to bottom", "left-right": "left to right" };
 
 export const countPlayers = (positions) => Math.max(...positions.map(({ player = 0, value = [] }) => Math.max(player, value.length)), appearanceOf(positions).colors?.length ?? 0);
@@ -26,7 +27,7 @@ export function playerList(positions, index, names, winners) {
   return h("ul", { class: "game-players", "aria-label": "Players" }, players.map((player) =>
     h("li", { class: player === mover && !isOver ? "to-move" : null, "data-player": player },
       pieceIcon(appearance, player),
-      h("span", { class: "who" }, h("strong", null, nameSide(appearance, player)), " ", names[player - 1], " ", appearance.goals?.[player - 1] && h("small", null, GOALS[appearance.goals[player - 1]])),
+      h("span", { class: "who" }, h("strong", null, nameSide(appearance, player)), " ", h("span", { class: names[player - 1]?.length > MAX_INLINE_NAME_LENGTH ? "long-name" : null }, names[player - 1]), " ", appearance.goals?.[player - 1] && h("small", null, GOALS[appearance.goals[player - 1]])),
       isOver ? winners.includes(player) && (winners.length === 1 ? badge("won", "won", "good") : badge("draw"))
         : value?.[player - 1] !== undefined && h("span", { class: "expected", title: "Expected score" }, `${Math.round(100 * value[player - 1])} %`))));
 }

@@ -6,7 +6,7 @@ import { nameSide, pieceIcon } from "./board_pieces.js";
 import { board } from "./boards.js";
 import { championHistory } from "./champions.js";
 import { isGame } from "./branch_groups.js";
-import { appearanceOf, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
+import { appearanceOf, describeMove, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
 import { countPlayers, isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
 import { findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
 import { hasScope, store } from "./polling.js";
@@ -33,7 +33,8 @@ const currentTurn = () => game.turns.at(-1);
 const isUsersTurn = () => Boolean(currentTurn()?.moves) && !game.pendingMoves && currentTurn().player === game.player;
 const playAddress = (...parts) => `#play/${parts.map(encodeURIComponent).join("/")}`;
 const selectableCells = () => (isUsersTurn() ? findSelectableCells(currentTurn(), game.picked, appearanceOf(game.turns)) : new Map());
-const buttonMoves = () => (isUsersTurn() ? findButtonMoves(currentTurn(), game.picked) : []);
+/** The promotion to a queen comes first, so that Enter selects it. */
+const buttonMoves = () => (isUsersTurn() ? findButtonMoves(currentTurn(), game.picked) : []).sort((a, b) => b.includes("=Q") - a.includes("=Q"));
 const focusBoard = () => document.querySelector("#play .board-area")?.focus({ preventScroll: true });
 
 /** Send the moves so far and apply the model's reply. Stop retrying if the user has started another game. */
@@ -146,7 +147,7 @@ const recordGame = () => ({
   result: game.result,
   positions: game.turns.map((turn, index) => {
     const move = game.moves[index];
-    return move === undefined ? turn : { ...turn, move: turn.moves[move], text: /^\d+$/.test(move) && game.turns[0].appearance?.surface === "frame" ? "" : move };
+    return move === undefined ? turn : { ...turn, move: turn.moves[move], text: move };
   }),
 });
 
@@ -173,10 +174,11 @@ function opponentList(config) {
 
 /** Say what the other players have just played, and what the user can do next. */
 function describeTurn(appearance) {
+  if (game.picked.length && buttonMoves().length) return "Choose a move below the board";
   const replies = game.pendingMoves ? [] : game.turns.slice(findUsersLastTurn() + 1, -1);
   const cursor = usesKeyboard && selectableCells().get(cursorCell());
   return join([
-    replies.map(({ player, text, choice }) => `${nameSide(appearance, player)} played ${text || choice}`).join(", "),
+    replies.map(({ player, text, choice }) => `${nameSide(appearance, player)} played ${describeMove(appearance, { text: text || choice })}`).join(", "),
     game.result && currentTurn().text,
     cursor && `Enter selects ${cursor.label}`,
   ]) || `You play ${nameSide(appearance, game.player)}`;

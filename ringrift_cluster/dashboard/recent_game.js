@@ -23,8 +23,7 @@ const MAX_TEXT_ROWS = 24;
 const entries = new Map();
 const loadingConfigs = new Set();
 
-/** The totals count only self-play, so they do not include the games of a config that only plays tests. */
-const canHaveGames = (config) => store.status.totals[config]?.games > 0 || store.status.evaluation_only_configs.includes(config);
+const canHaveGames = (config) => store.status.totals[config]?.games > 0;
 
 function findEntry(config) {
   if (!entries.has(config)) entries.set(config, JSON.parse(sessionStorage.getItem(STORAGE_PREFIX + config)));

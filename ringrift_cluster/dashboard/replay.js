@@ -3,7 +3,7 @@
 import { h, svg } from "./dom.js";
 import { nameSide } from "./board_pieces.js";
 import { board } from "./boards.js";
-import { appearanceOf, countMoves, describeOutcome, findWinners, nameMove } from "./game_facts.js";
+import { appearanceOf, countMoves, describeLength, describeMove, describeOutcome, findWinners } from "./game_facts.js";
 import { isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
 import { join, number, pluralize } from "./text.js";
 
@@ -72,7 +72,7 @@ function controls({ positions }) {
 function describePosition(game) {
   const appearance = appearanceOf(game.positions);
   const previous = game.positions[replay.index - 1];
-  const move = previous && `${previous.player ? nameSide(appearance, previous.player) : "A player"} played ${previous.text || nameMove(appearance, previous)}`;
+  const move = previous && `${previous.player ? nameSide(appearance, previous.player) : "A player"} played ${describeMove(appearance, previous)}`;
   const isFinal = replay.index === lastIndex();
   return join([move, isFinal && describeOutcome(game), isFinal && game.positions.at(-1).text]) || (game.positions[0].ply ? "The position after the opening" : "The initial position");
 }
@@ -101,7 +101,7 @@ export function replaySection(game, names) {
       controls(game)),
     h("section", { class: "card side", "aria-label": "Players and moves" },
       playerList(positions, index, names, findWinners(game)),
-      openingMoves > 0 && h("p", { id: "opening", class: "dim" }, `The file does not record the opening of ${pluralize(openingMoves, "move")}.`),
+      openingMoves > 0 && h("p", { id: "opening", class: "dim" }, `The opening of ${describeLength(positions, openingMoves)} is not recorded.`),
       moveList(positions, index, goToPosition),
       scoreChart(positions, index, firstPlayer, `Expected score of ${nameSide(appearance, firstPlayer)}`),
       positions.some(({ policy }) => policy) && h("p", { key: "policy" }, h("button", { name: "policy", "aria-pressed": String(showsPolicy), onclick: togglePolicy }, "Show move probabilities")),

@@ -222,7 +222,7 @@ def test_a_pawn_is_promoted_by_touch_and_by_keyboard(
     assert not page.count(".dot"), "the pawn was put back"
     for key in ("ENTER", "ENTER", "ENTER"):
         page.press(key)
-    assert wait_for_moves(page, 2)[0].startswith("a8=")
+    assert wait_for_moves(page, 2)[0] == "a8=Q"
 
     page.click("button[name=new][value='1']")
     wait_for_moves(page, 1)
