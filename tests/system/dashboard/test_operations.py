@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import os
 import random
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -329,9 +330,9 @@ def test_every_view_is_accessible(page: Page, url: str, fleet: Fleet, theme: str
             page.run_script("location.hash = arguments[0]", address)
             view_name = address.partition("/")[0]
             page.wait_for(f"{DIALOG} .body > *" if address in dialogs else f"#{view_name}.view > :nth-child(2)")
-            page.wait_for_condition(
-                lambda address=address: "Loading" not in page.text("main") or address.startswith("play"), "all data"
-            )
+            if not address.startswith("play"):
+                # A recent game is loaded only while its board is on screen.
+                page.wait_for_condition(lambda: not re.search("Loading(?! a game)", page.text("main")), "all data")
             problems[address] = [*page.browser.execute_async_script(FIND_VIOLATIONS), *page.run_script(TOO_WIDE)]
             if directory := os.environ.get("RINGRIFT_TEST_SCREENSHOTS"):
                 image = run_command("Page.captureScreenshot", {"captureBeyondViewport": address in views})["data"]
