@@ -59,14 +59,14 @@ const outOfTotal = (value, total) => [number(value), h("small", null, ` of ${num
 
 /** The key metrics: [name of the history series, title, function that returns the current value]. */
 const KEY_METRICS = [
-  ["games_per_hour", "Games per hour", (status, values) => values.some((value) => value !== null) && formatCompact(mean(values.filter((value) => value !== null).slice(-4)))],
+  ["games_per_hour", "Games per hour (last hour)", (status, values) => values.some((value) => value !== null) && formatCompact(mean(values.filter((value) => value !== null).slice(-4)))],
   ["gpus_busy", "Allocated GPUs", () => store.nodes?.summary.capacity.unit === "GPU" && outOfTotal(store.nodes.summary.capacity.allocated, store.nodes.summary.capacity.total)],
   ["jobs", "Active jobs", (status) => number(Object.values(status.jobs).reduce((sum, n) => sum + n, 0))],
   ["pending", "Pending items", (status) => formatCompact(status.work_queue.by_status.pending ?? 0)],
   ["peers_alive", "Reachable nodes", (status) => outOfTotal(status.alive_peers, status.total_peers)],
 ];
 
-export const metricTitle = (name) => KEY_METRICS.find(([series]) => series === name)?.[1] ?? name;
+export const metricTitle = (name) => (KEY_METRICS.find(([series]) => series === name)?.[1] ?? name).replace(" (last hour)", "");
 
 const metricTiles = () => KEY_METRICS.map(([name, title, currentValue]) => {
   const values = store.history?.series[name] ?? [];
