@@ -146,6 +146,20 @@ def test_a_voter_loads_a_renewed_certificate_without_a_restart(cluster: Cluster,
     assert cluster.get_node("voter-0")["incarnation"] == incarnation
 
 
+def test_followers_are_scaled_and_join_with_a_replaced_value(cluster: Cluster, terminal: Terminal) -> None:
+    def scale_followers(count: int) -> None:
+        edit_manifest(terminal, "followers.yaml", r"replicas: \d+", f"replicas: {count}")
+        terminal.run(APPLY)
+        wait_for(lambda: len(cluster.list_live_followers()) == count, f"{count} followers")
+
+    scale_followers(0)
+    (old_token,) = set(re.findall(r'"(join-\w+)"', terminal.run("ringrift-node cluster tokens list --json")))
+    terminal.run(f"ringrift-node cluster tokens revoke {old_token}")
+    terminal.run(f"ringrift-node nodes join-command --env > join.env; {KUBECTL} delete secret ringrift-join")
+    terminal.run(read_commands(PAGE, "generic ringrift-join"))
+    scale_followers(1)
+
+
 def test_a_volume_is_replaced_through_a_voter_that_does_not_lead(cluster: Cluster, terminal: Terminal) -> None:
     def get_log_id() -> str:
         return next(row["log_id"] for row in cluster.get("/raft/voters")["voters"] if row["node_id"] == "voter-2")
