@@ -66,6 +66,6 @@ class DeviceNetwork:
         if not np.isfinite(output).all():
             raise WorkloadError(
                 f"The network computed NaN or infinite values on the GPU in {self._precision}. If `ringrift-node "
-                "doctor --test-gpus` passes on this machine, the model exceeds the range of that type; train it again."
+                "doctor --test-gpus` on this machine passes, the model exceeds the range of that type; train it again."
             )
         return output

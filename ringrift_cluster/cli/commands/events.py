@@ -18,6 +18,7 @@ from ringrift_cluster.cli.core.player_names import fetch_player_names
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_duration, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import emit_json, get_output_width, print_text
 from ringrift_cluster.cli.render.shorten import shorten_text
+from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.client import Client, ModelQuery, NotFound
 from statemachine.schema.cluster import Event
 
@@ -93,12 +94,12 @@ def _resolve_model_key(client: Client, key: str, config: str) -> str:
 def _print_event(call: CliContext, event: Event, clock_ms: int, model_names: dict[str, str]) -> None:
     """Print an event with the names of its models, in one line of the terminal. `-o wide` prints it as recorded."""
     if call.wide:
-        print_text(format_event_line(event, clock_ms))
+        print_text(mark_verbatim(format_event_line(event, clock_ms)))
         return
     line = format_event_line(_name_models(call.client, event, model_names), clock_ms)
     if sys.stdout.isatty():
         line = shorten_text(DIGEST.sub(lambda match: shorten_digest(match[0]), line), get_output_width(sys.stdout))
-    print_text(line)
+    print_text(mark_verbatim(line))
 
 
 def _name_models(client: Client, event: Event, model_names: dict[str, str]) -> Event:

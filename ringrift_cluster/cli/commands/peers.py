@@ -25,6 +25,7 @@ from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_byte_size, format_time_ago, get_first_line
 from ringrift_cluster.cli.render.job_details import build_jobs_table, format_headline
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
@@ -104,7 +105,11 @@ def _format_node_conditions(row: Peer) -> str:
     failures = format_count(row.failures, "failure") if row.failures else ""
     not_ready = "" if row.left else row.facts.not_ready
     conditions = ("ephemeral" if row.ephemeral else "", left, drained, quarantined, not_ready, failures)
-    return "; ".join(get_first_line(condition) for condition in conditions if condition)
+    parts: list[str] = []
+    for condition in filter(None, conditions):
+        line = get_first_line(condition)
+        parts += ["; ", mark_verbatim(line) if condition == drained else line]
+    return join_styled(*parts[1:])
 
 
 def drain_node(

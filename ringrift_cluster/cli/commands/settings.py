@@ -16,6 +16,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, pars
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting
+from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
@@ -51,8 +52,8 @@ def list_settings(call: CliContext) -> None:
     """
     cells: Cells = {
         "setting": lambda row: setting_display_name(row.name),
-        "summary": lambda row: summarize_setting(row.name, bytes(row.value).decode()),
-        "value": lambda row: bytes(row.value).decode(),
+        "summary": lambda row: mark_verbatim(summarize_setting(row.name, bytes(row.value).decode())),
+        "value": lambda row: mark_verbatim(bytes(row.value).decode()),
     }
     note = "to see all fields of a setting, run `ringrift-node settings show NAME`"
     call.emit_list(call.client.settings(), "setting +version +by summary +value", cells, note=note)
@@ -73,7 +74,7 @@ def show_setting(
 def _format_setting(value: SettingView) -> Iterable[Printable]:
     yield f"# {setting_display_name(value.name)}, version {value.version}{f' by {value.by}' if value.by else ''}"
     fields = format_setting_units(value.name, msgspec.json.decode(value.value))
-    yield msgspec.json.format(msgspec.json.encode(fields).decode(), indent=2)
+    yield mark_verbatim(msgspec.json.format(msgspec.json.encode(fields).decode(), indent=2))
 
 
 @app.command("set")
@@ -113,7 +114,7 @@ def replace_setting(
 
 
 def _format_changed_setting(confirmation: str, outcome: SettingChanged) -> Iterable[Printable]:
-    yield confirmation
+    yield mark_verbatim(confirmation)
     yield from (f"warning: {warning}" for warning in outcome.warnings)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_duration, format_time_ago
+from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.protocol.configs import ChangedValue, ConfigChanged, ConfigLimit, ConfigParameter, ConfigView
 from statemachine.commands.configs import LimitKind
 
@@ -45,7 +46,7 @@ def format_parameter_value(parameter: ConfigParameter) -> str:
 
 def format_changed_values(result: ConfigChanged) -> Iterator[str]:
     """Yield a line for each old and new value, and for each warning."""
-    yield from (f"  {_format_changed_value(value)}" for value in result.values)
+    yield from (mark_verbatim(f"  {_format_changed_value(value)}") for value in result.values)
     yield from (f"warning: {warning}" for warning in result.warnings)
 
 

@@ -11,7 +11,7 @@ from ringrift_cluster.cli.render.format import (
     get_first_line,
     summarize_error,
 )
-from ringrift_cluster.cli.render.styles import Style, join_styled, style_state, style_text
+from ringrift_cluster.cli.render.styles import Style, join_styled, mark_verbatim, style_state, style_text
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable, Table
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 
@@ -63,7 +63,8 @@ def format_error_output(source: str, error: str) -> Iterator[str]:
     """Yield the program output, such as a traceback, that follows the first line of an error."""
     _, _, output = error.strip().partition("\n")
     if output:
-        yield join_styled("\n", style_text(f"Last output of {source}:", Style.BOLD), "\n", output.expandtabs())
+        heading = style_text(f"Last output of {source}:", Style.BOLD)
+        yield join_styled("\n", heading, "\n", mark_verbatim(output.expandtabs()))
 
 
 def _get_job_status(job: Job) -> str:

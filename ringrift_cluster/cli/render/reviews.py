@@ -8,6 +8,7 @@ from msgspec.structs import astuple, replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import escape_to_one_line
+from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import INDENT, Printable, Table
 from ringrift_cluster.protocol.reviews import BookStatus, FaultCounts, NodeReview, VerdictReview
 
@@ -36,7 +37,7 @@ def format_further_lines_of_reason(review: VerdictReview | None) -> Iterator[str
     """Yield the lines after the first of the reason for a test's end, such as the end of a build log."""
     if review is not None:
         for line in review.reason.rstrip().split("\n")[1:]:
-            yield INDENT + escape_to_one_line(line.rstrip().expandtabs())
+            yield mark_verbatim(INDENT + escape_to_one_line(line.rstrip().expandtabs()))
 
 
 def format_review(review: VerdictReview | None, name_a: str, name_b: str) -> Iterator[Printable]:

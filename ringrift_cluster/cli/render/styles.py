@@ -22,6 +22,8 @@ class Style(StrEnum):
     GOOD = "32"
     WARNING = "33"
     ACTIVE = "36"
+    #: Plain text that a user or a program wrote. See `mark_verbatim`.
+    VERBATIM = "0"
 
 
 _STATES = {
@@ -49,6 +51,11 @@ class Styled(str):
 
 def style_text(text: str, style: Style) -> Styled:
     return Styled((text, style))
+
+
+def mark_verbatim(text: str) -> Styled:
+    """Mark a user's or a program's text, so that the commands in it are not taken for suggestions and completed."""
+    return Styled((text, Style.VERBATIM))
 
 
 def style_state(state: str) -> Styled:
@@ -82,7 +89,10 @@ def copy_styles(source: str, text: str) -> str:
 
 def encode_styles(text: str) -> str:
     """Return the text with an escape sequence around each styled part."""
-    return "".join(f"\x1b[{style}m{part}\x1b[0m" if style and part else part for part, style in get_styled_parts(text))
+    return "".join(
+        f"\x1b[{style}m{part}\x1b[0m" if part and style not in (Style.PLAIN, Style.VERBATIM) else part
+        for part, style in get_styled_parts(text)
+    )
 
 
 def should_use_color(stream: TextIO) -> bool:

@@ -2,6 +2,9 @@
 
 Messages name only the command and its own arguments, wherever they are written: in the CLI, on a node or in the
 cluster state. A command is recognized in backquotes, or at the end of a line after an indentation or a colon.
+
+Text that is marked with `mark_verbatim` stays as it is. So does a command for another machine, which a message writes
+as "`ringrift-node ...` on NODE", because addresses and paths have another meaning there.
 """
 
 from __future__ import annotations
@@ -13,10 +16,10 @@ from collections.abc import Iterator, Sequence
 import click
 from click.core import ParameterSource
 
-from ringrift_cluster.cli.render.styles import Styled
+from ringrift_cluster.cli.render.styles import Style, Styled
 from ringrift_cluster.compat.cli_names import standardize_command
 
-_QUOTED_COMMAND = r"(?<=`)ringrift-node [a-z][^`\n]*(?=`)"
+_QUOTED_COMMAND = r"(?<=`)ringrift-node [a-z][^`\n]*(?=`(?! on ))"
 BARE_COMMAND = r"(?:^|(?<=  )|(?<=: ))ringrift-node [a-z][^`\n]*$"
 
 _VOTER_INSTALLATIONS = ("fleet create", "fleet restore", "fleet add-voter", "fleet replace-voter")
@@ -54,7 +57,8 @@ def add_given_options(text: str, *, only_in_backquotes: bool = False) -> str:
         return re.sub(pattern, lambda match: _complete_command(context, match[0]), part, flags=re.MULTILINE)
 
     if isinstance(text, Styled):
-        return Styled(*((rewrite_commands(part), style) for part, style in text.parts))
+        parts = [(part if style == Style.VERBATIM else rewrite_commands(part), style) for part, style in text.parts]
+        return Styled(*parts)
     rewritten = rewrite_commands(text)
     return text if rewritten == text else rewritten  # An unchanged table cell keeps its type.
 

@@ -20,7 +20,15 @@ from ringrift_cluster.cli.render.format import (
     shorten_digest,
 )
 from ringrift_cluster.cli.render.shorten import measure_display_width, shorten_ids, shorten_text
-from ringrift_cluster.cli.render.styles import Style, Styled, copy_styles, join_styled, style_state, style_text
+from ringrift_cluster.cli.render.styles import (
+    Style,
+    Styled,
+    copy_styles,
+    join_styled,
+    mark_verbatim,
+    style_state,
+    style_text,
+)
 from ringrift_cluster.cli.render.suggested_commands import BARE_COMMAND, add_given_options
 from statemachine.types import is_valid_id
 
@@ -208,7 +216,7 @@ def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
         case str():
             return escape_to_one_line(add_given_options(value, only_in_backquotes=True))
         case dict():
-            return format_key_values(value)
+            return mark_verbatim(format_key_values(value))
         case list() | tuple():
             return escape_to_one_line(", ".join(value))
     if format_spec == "ago":

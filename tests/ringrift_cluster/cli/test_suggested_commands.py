@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
@@ -11,9 +12,10 @@ import click
 import pytest
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.render.styles import Style, get_styled_parts, style_text
+from ringrift_cluster.cli.render.job_details import format_error_output
+from ringrift_cluster.cli.render.styles import Style, encode_styles, get_styled_parts, mark_verbatim, style_text
 from ringrift_cluster.cli.render.suggested_commands import KEPT_OPTIONS, add_given_options
-from ringrift_cluster.cli.render.table import Fields, wrap_text
+from ringrift_cluster.cli.render.table import Fields, Table, wrap_text
 from tests.ringrift_cluster.cli.calls import runner
 from tests.ringrift_cluster.cli.test_recommended_commands import COMMANDS
 
@@ -119,6 +121,46 @@ def test_commands_are_found_in_fields_styled_text_and_bare_lines_but_not_in_data
             assert add_given_options(f"{prefix}ringrift-node resume") == f"{prefix}ringrift-node resume --api h:1"
         assert "--api" not in add_given_options('{"argv": "ringrift-node resume"}')
     assert "ringrift-node resume --api h:1" in wrap_text("to continue: ringrift-node resume --api h:1", 20)
+
+
+def test_a_command_for_another_machine_gets_no_options() -> None:
+    text = "see `ringrift-node artifacts status` on gpu-1"
+    with parse("status --api h:1 --token-file t"):
+        assert add_given_options(text) == text
+
+
+OWN_TEXT = "see `ringrift-node resume` or: ringrift-node status"
+
+
+def test_parameters_and_the_output_of_programs_are_unchanged() -> None:
+    with parse("status --api h:1"):
+        table = Table.from_objects([{"hint": OWN_TEXT}], "parameters", {"parameters": dict})
+        last_output = map(add_given_options, format_error_output("j", f"exit code 1\n{OWN_TEXT}"))
+        for lines in (table.render_lines(), last_output):
+            assert "".join(lines).endswith(OWN_TEXT)
+    assert encode_styles(mark_verbatim(OWN_TEXT)) == OWN_TEXT
+
+
+def test_stored_text_is_printed_unchanged(url: str) -> None:
+    def run(*words: str) -> str:
+        result = runner.invoke(app, [*words, "--api", url])
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    run("settings", "set", "template/t", json.dumps({"argv": ["echo", OWN_TEXT]}))
+    run("nodes", "drain", "gpu-1", "--reason", OWN_TEXT)
+    for command in (
+        ["settings", "change", "template/t", f"env.HINT={OWN_TEXT}"],
+        ["settings", "show", "template/t"],
+        ["settings", "list", "-o", "wide"],
+        ["projects", "try", "t", "--dry-run"],
+        ["nodes", "list"],
+        ["events"],
+        ["events", "-o", "wide"],
+    ):
+        lines = [line for line in run(*command).splitlines() if "see `ringrift-node resume" in line]
+        assert lines, command
+        assert all(OWN_TEXT in line and "--api" not in line for line in lines), command
 
 
 def test_a_printed_command_reaches_the_same_cluster(url: str, tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.styles import style_state
+from ringrift_cluster.cli.render.styles import mark_verbatim, style_state
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
@@ -152,9 +152,9 @@ def list_machines(call: CliContext) -> None:
 def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
     yield Table.from_objects(
         value.machines,
-        "machine=name node release status=machine.status +role gpu=machine.gpu +address=machine.address "
-        "note=machine.note",
+        "machine=name node release status=machine.status +role gpu=machine.gpu +address=machine.address note",
         {
+            "note": lambda row: mark_verbatim(row.machine.note),
             "node": lambda row: style_state(
                 row.state if row.node_id in ("", row.name) else f"{row.state} as {row.node_id}"
             ),

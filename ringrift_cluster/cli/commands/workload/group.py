@@ -42,6 +42,7 @@ from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values
 from ringrift_cluster.cli.render.output import emit, emit_json, print_text
+from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from ringrift_cluster.projects.code_versions import unpack_and_build
@@ -211,7 +212,7 @@ def _format_finished_trial(ended: Ended) -> Iterable[Printable]:
     for stream, text in (("stdout", ended.stdout), ("stderr", ended.stderr)):
         if text.strip():
             yield f"--- last lines of {stream}"
-            yield text.rstrip("\n")
+            yield mark_verbatim(text.rstrip("\n"))
     yield "---"
     yield from _format_trial_report(ended.report)
 
@@ -256,15 +257,15 @@ def _build_project_and_bind_template(
 
 
 def _format_dry_run(run: TemplateDryRunResult) -> Iterable[Printable]:
-    yield f"argv   {msgspec.json.encode(run.argv).decode()}"
+    yield mark_verbatim(f"argv   {msgspec.json.encode(run.argv).decode()}")
     yield f"cwd    {run.cwd}"
     if run.result:
-        yield f"result {msgspec.json.encode(run.result).decode()}"
-    yield from (escape_to_one_line(f"env    {name}={value}") for name, value in run.env.items())
+        yield mark_verbatim(f"result {msgspec.json.encode(run.result).decode()}")
+    yield from (mark_verbatim(escape_to_one_line(f"env    {name}={value}")) for name, value in run.env.items())
 
 
 def _format_trial_report(report: Report) -> Iterable[Printable]:
-    yield f"program      {' '.join(report.argv)}"
+    yield mark_verbatim(f"program      {' '.join(report.argv)}")
     yield f"ended        by {report.ended_by}, exit code {report.exit_code}, after {report.seconds:g} s"
     if report.stop_seconds:
         yield f"stopped      {report.stop_seconds:g} s after the stop request"
