@@ -263,9 +263,9 @@ class ConsensusThread:
         self._resolve_deferred_futures()
         if needs_sync or voter.has_journal_batch_to_write:
             voter.sync_journal()
-            voter.commit()
+            voter.commit_unless_idle()
         elif not committed:
-            voter.commit()
+            voter.commit_unless_idle()
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)

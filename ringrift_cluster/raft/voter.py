@@ -17,7 +17,7 @@ a turn.
     deliver_message(), submit(), reads           queue incoming messages and requests
     append()                                     pass them to pysyncobj; AppendEntries is sent immediately
     sync_journal()                               write one durable batch; the only blocking step; any thread
-    commit()                                     send acknowledgements and votes, tick, commit, apply, respond
+    commit_unless_idle()                         send acknowledgements and votes, tick, commit, apply, respond
     pop_background_task() -> run() -> finish()   occasionally, run a background task (snapshots)
 
 Between `append` and `commit`, only `deliver_message`, `submit` and reads may be called, because they only queue their
@@ -248,7 +248,7 @@ class Voter:
             self._handle_inbox_message(peer, message)
         committed = has_messages and self.raft.role == LEADER and not self.journal.has_unwritten_changes
         if committed:
-            self.commit()
+            self.commit_unless_idle()
         self.reads.propose_read_barrier(now)
         if self.membership.is_admitted:
             self._append_or_forward_proposals(now)
@@ -299,16 +299,20 @@ class Voter:
         self.counters.fsync_s += duration_s
         self.counters.fsync_max_s = max(self.counters.fsync_max_s, duration_s)
 
+    def commit_unless_idle(self) -> None:
+        """Like `commit`, but a leader that has nothing to commit only serves the waiting reads."""
+        now = self.clock()
+        if self._is_idle_leader(now):
+            self._run_ready_reads(now)
+        else:
+            self.commit()
+
     def commit(self) -> None:
         """Send the delayed acknowledgements and votes, tick, apply committed entries, and respond to callers.
 
         Call this only when everything appended is durable. Any exception must stop the voter.
         """
-        now = self.clock()
-        if self._is_idle_leader(now):
-            self._run_ready_reads(now)
-            return
-        self._committed_at = now
+        now = self._committed_at = self.clock()
         raft, proposals = self.raft, self.proposals
         pysyncobj_guard.send_deferred_messages(self)
         self.journal.committed = max(raft.commit, raft.applied)

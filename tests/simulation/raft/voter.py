@@ -363,7 +363,7 @@ class VoterMachine:
         assert node is not None
         try:
             if not committed:
-                node.commit()
+                node.commit_unless_idle()
         except VoterRemoved:
             self._leave()
             return
