@@ -44,12 +44,19 @@ FALLBACK_S = 60.0
 #: Number of times that a batch is requested from a holder that is at its upload limit.
 MAX_BUSY_ATTEMPTS = 3
 
+#: The request header with `hash_batch_request`, which limits a node's proof of its token to the requested files.
+BATCH_HEADER = "ringrift-batch"
+
 _decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
 
 
 def is_small_file(size_bytes: int) -> bool:
     """Return whether a file can be part of a batch. A size of 0 can mean that the size is unknown."""
     return 0 < size_bytes <= SMALL_FILE_BYTES
+
+
+def hash_batch_request(digests: Iterable[str]) -> str:
+    return hashlib.sha256(" ".join(digests).encode()).hexdigest()
 
 
 def read_batch(blobs: BlobStore, digests: Iterable[str]) -> dict[str, bytes]:
@@ -179,7 +186,7 @@ async def _fetch_batch(transfers: ArtifactDownloader, holder: Holder, digests: S
 async def _request_batch(transfers: ArtifactDownloader, address: str, digests: Sequence[str]) -> dict[str, bytes]:
     """Return the unverified contents that a holder sends. Raises BlobError, HolderBusyError and httpx.HTTPError."""
     url = f"{address.rstrip('/')}/artifacts/batch"
-    headers = {SPREAD_HEADER: "1", "accept-encoding": "identity"}
+    headers = {SPREAD_HEADER: "1", BATCH_HEADER: hash_batch_request(digests), "accept-encoding": "identity"}
     body = bytearray()
     async with transfers.http.stream("POST", url, json={"digests": digests}, headers=headers) as response:
         if response.status_code in BUSY_STATUSES:

@@ -58,7 +58,7 @@ class UploadOutcome(Enum):
     """How an upload ended."""
 
     SENT = auto()
-    #: The target already had the file.
+    #: The target already had the file, or finished fetching it while the upload waited.
     PRESENT = auto()
     #: The target is fetching the file, or is about to.
     LEFT_TO_TARGET = auto()
@@ -91,7 +91,8 @@ class Uploader:
             progress = await self._read_progress(url)
             if leave_to_target and progress.will_fetch:
                 return UploadOutcome.LEFT_TO_TARGET
-            await self._send_chunks(path, url, copy, "?staged=true" if staged else "", wait_for_fetch, progress)
+            query = "?staged=true" if staged else ""
+            outcome = await self._send_chunks(path, url, copy, query, wait_for_fetch, progress)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             backoff.record_failure(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
@@ -99,17 +100,19 @@ class Uploader:
             backoff.record_failure(copy.target)
             raise
         backoff.record_success(copy.target)
-        return UploadOutcome.PRESENT if progress.stored else UploadOutcome.SENT
+        return outcome
 
     async def _send_chunks(
         self, path: Path, url: str, copy: PlannedCopy, query: str, wait_for_fetch: bool, progress: UploadProgress
-    ) -> None:
+    ) -> UploadOutcome:
+        outcome = UploadOutcome.PRESENT
         stalled_attempts = 0
         while not progress.stored:
             offset = progress.received_bytes
             if wait_for_fetch and progress.fetched_bytes > offset:
                 await asyncio.sleep(FETCH_POLL_S)  # The target does not announce the end of its download.
                 progress = await self._read_progress(url)
+                outcome = UploadOutcome.PRESENT
                 continue
             if offset > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
                 raise UploadFailed(f"upload of {copy.digest} to {copy.target} stalled at byte {offset}")
@@ -119,6 +122,8 @@ class Uploader:
             else:
                 progress = self._decode_upload_progress(response, url)
             stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= offset else 0
+            outcome = UploadOutcome.SENT
+        return outcome
 
     async def _read_progress(self, url: str) -> UploadProgress:
         return self._decode_upload_progress(await self._transfers.http.get(f"{url}/upload"), url)

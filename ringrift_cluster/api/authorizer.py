@@ -20,6 +20,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct, structs
 
+from executors.storage.batches import BATCH_HEADER
 from ringrift_cluster.api.code_selection import (
     UnknownTemplateError,
     UnknownWorkItemError,
@@ -61,7 +62,9 @@ class Caller:
 
 #: Routes that accept a proof instead of a token. The receiving node could replay the proof but would gain nothing: it
 #: already has the file or is itself the node that starts the Raft log, and anyone can probe an address.
-PROOF_ROUTES = frozenset({"GET /artifacts/{digest}", "GET /probes/{peer_id}", "POST /raft/learn"})
+PROOF_ROUTES = frozenset(
+    {"GET /artifacts/{digest}", "POST /artifacts/batch", "GET /probes/{peer_id}", "POST /raft/learn"}
+)
 PROOF = "Proof"
 
 #: The caller of requests that require no token.
@@ -79,10 +82,19 @@ class IncomingRequest(Protocol):
     def scope(self) -> Mapping[str, Any]: ...
 
 
-def build_node_authorization_header(node_id: str, sha256: str, path: str) -> str:
-    """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest."""
-    mac = hmac.digest(bytes.fromhex(sha256), f"ringrift read {node_id} {path}".encode(), hashlib.sha256)
+def build_node_authorization_header(node_id: str, sha256: str, path: str, batch: str = "") -> str:
+    """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest.
+
+    `batch` is the value of `BATCH_HEADER`, if the request has that header.
+    """
+    message = f"ringrift batch {node_id} {path} {batch}" if batch else f"ringrift read {node_id} {path}"
+    mac = hmac.digest(bytes.fromhex(sha256), message.encode(), hashlib.sha256)
     return f"{PROOF} {node_id} {mac.hex()}"
+
+
+def has_proof(request: IncomingRequest) -> bool:
+    """Return whether a request carries a node's proof instead of a token."""
+    return request.headers.get(b"authorization", b"").partition(b" ")[0].lower() == PROOF.lower().encode()
 
 
 def _mark_token_if_expired(token: Token, state: State, silence_ms: int) -> Token:
@@ -120,7 +132,7 @@ class Authorizer:
         token: Token | None
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
             token = self._authenticate_relayed_caller(request, relayed_caller, route)
-        elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
+        elif has_proof(request) and route in PROOF_ROUTES:
             token = self._authenticate_node_signature(request, credentials, route)
         else:
             token = self._authenticate_bearer_token(request, scheme, credentials, route)
@@ -179,8 +191,9 @@ class Authorizer:
         state = self._require_cluster_state()
         token = state.tokens.get(node_token_name(node))
         header = f"{PROOF} ".encode() + credentials
+        batch = request.headers.get(BATCH_HEADER.encode(), b"").decode("latin-1")
         if token is None or not hmac.compare_digest(
-            header, build_node_authorization_header(node, token.sha256, request.scope["path"]).encode()
+            header, build_node_authorization_header(node, token.sha256, request.scope["path"], batch).encode()
         ):
             raise self._build_unknown_token_error(
                 request, route, "the proof does not match any node token known to this node"

@@ -20,6 +20,7 @@ import httpx
 import msgspec
 
 from executors.backoff import Backoff
+from executors.storage.batches import BATCH_HEADER
 from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.client.errors import parse_error_response
@@ -100,7 +101,7 @@ class NodeAuth(httpx.Auth):
                 request.headers["authorization"] = f"Bearer {token}"
             elif self._own_token:
                 request.headers["authorization"] = build_node_authorization_header(
-                    self._node_id, hash_secret(self._own_token), request.url.path
+                    self._node_id, hash_secret(self._own_token), request.url.path, request.headers.get(BATCH_HEADER, "")
                 )
         yield request
 

@@ -50,9 +50,9 @@ class Transfer:
 
         self.target.app = record_request  # type: ignore[assignment]
 
-    async def push(self, *, wait_for_fetch: bool = True) -> None:
+    async def push(self, *, wait_for_fetch: bool = True) -> upload.UploadOutcome:
         copy = PlannedCopy(self.digest, len(DATA), "games", "target", self.url, sources=())
-        await Uploader(self.holder.transfers).send(self.path, copy, wait_for_fetch=wait_for_fetch)
+        return await Uploader(self.holder.transfers).send(self.path, copy, wait_for_fetch=wait_for_fetch)
 
     @asynccontextmanager
     async def hold_fetch(self, *, fails: bool = False) -> AsyncIterator[None]:
@@ -183,7 +183,7 @@ async def test_a_push_waits_for_the_fetch_of_its_target(transfer: Transfer, fetc
         push = asyncio.create_task(transfer.push())
         await wait_until_async(lambda: len(transfer.methods) >= 3)
         assert set(transfer.methods) == {"GET"}
-    await push
+    assert await push is (upload.UploadOutcome.SENT if fetch_fails else upload.UploadOutcome.PRESENT)
     assert transfer.is_stored()
     assert ("PUT" in transfer.methods) == fetch_fails
 
@@ -200,7 +200,7 @@ async def test_a_push_pauses_for_a_fetch_that_starts_later(transfer: Transfer) -
     async with transfer.hold_fetch():
         is_fetching.set()
         await wait_until_async(lambda: len(transfer.methods) >= 4)
-    await push
+    assert await push is upload.UploadOutcome.PRESENT
     assert transfer.methods.count("PUT") == 1
 
 

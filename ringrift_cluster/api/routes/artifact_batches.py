@@ -10,8 +10,9 @@ from fastapi import APIRouter, Response
 from starlette.types import Receive, Send
 from starlette.types import Scope as AsgiScope
 
-from executors.storage.batches import read_batch
+from executors.storage.batches import BATCH_HEADER, hash_batch_request, read_batch
 from executors.storage.fetch import SPREAD_HEADER
+from ringrift_cluster.api.authorizer import has_proof
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, Body, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
@@ -45,6 +46,8 @@ async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) 
 
     A batch that includes project code requires a token with the `node` scope.
     """
+    if has_proof(call) and call.header(BATCH_HEADER.encode()) != hash_batch_request(body.digests):
+        raise Problem("unauthorized", "the node's proof was made for other artifacts; send a token instead")
     state = call.services.replica.live_state()
     rows = [state.artifacts.get(digest) for digest in body.digests] if state is not None else []
     # Without the cluster state, any file could be project code.

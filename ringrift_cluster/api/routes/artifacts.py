@@ -241,7 +241,8 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
 async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
     """Upload an artifact to this node.
 
-    The contents are verified against the digest before the artifact is registered.
+    The contents are verified against the digest before the artifact is registered. An `initial` model requires the
+    `admin` scope, and so does a model with a `name` on a follower.
 
     To upload in chunks, send the chunks in order with `Content-Range: bytes FIRST-LAST/SIZE`. A 202 response reports
     the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
@@ -302,9 +303,19 @@ async def _validate_upload_query(call: RequestContext, digest: str, query: Uploa
     if query.initial:
         if query.kind != "model" or not query.config:
             raise Problem(Code.INVALID, "the `initial` parameter requires `kind=model` and a `config`")
+        call.authorize(Scope.ADMIN)
         commands.append(AddInitialModel(digest, 0, query.config, "node", query.name))
     if commands and (level_errors := await find_feature_level_errors(call, commands)):
         raise Problem(Code.INVALID, level_errors[0])
+    is_named_model = query.kind == "model" and query.name
+    if is_named_model and call.caller.scope is not Scope.ADMIN and call.services.replica.status().role == "follower":
+        named_model = AddModel(digest, 0, query.config, "node", query.name)
+        if not await find_feature_level_errors(call, [named_model]):
+            raise Problem(
+                "forbidden",
+                f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
+                "only for scope admin; omit `name`, or upload the model to a voter",
+            )
 
 
 def _is_registered_artifact(services: Services, digest: str) -> bool:

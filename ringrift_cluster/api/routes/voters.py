@@ -65,22 +65,12 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
     status = replica.status()
     if status.role == "leader" or query.local:
         return await build_local_voter_list(call)
-    leader = services.get_leader_http_address()
-    if leader is not None and (
-        leader_view := await fetch_json_from_voter(
-            call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
-        )
-    ):
+    if leader_view := await _fetch_view_of_leader(call, status.leader_id, services.get_leader_http_address()):
         return leader_view
     voter_statuses = await query_voter_statuses(call)
     # This node may be partitioned from a leader that other voters can still reach.
     leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
-    address = services.get_voter_http_address(leader_id)
-    if address is not None and (
-        leader_view := await fetch_json_from_voter(
-            call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
-        )
-    ):
+    if leader_view := await _fetch_view_of_leader(call, leader_id, services.get_voter_http_address(leader_id)):
         return leader_view
     voter_list = _build_voter_list(
         call,
@@ -182,6 +172,17 @@ async def fetch_json_from_voter(call: RequestContext, url: str, path: str, kind:
     except (httpx.HTTPError, *UNDECODABLE) as error:
         log.info("event=voter_not_asked url=%s reason=%s", url, error)
         return None
+
+
+async def _fetch_view_of_leader(call: RequestContext, leader_id: str | None, url: str | None) -> VoterList | None:
+    """Return a voter's list of the voters, or None unless that voter responds and is still the leader.
+
+    Any other voter lists the rest as silent, and `fleet` commands restart a silent voter without checking the quorum.
+    """
+    if url is None:
+        return None
+    view = await fetch_json_from_voter(call, url, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
+    return view if view is not None and view.leader_id == leader_id else None
 
 
 async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]:

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import httpx
 import msgspec
 import pytest
 
+from executors.storage.batches import BATCH_HEADER, fetch_small_files, hash_batch_request
+from executors.storage.fetch import ArtifactDownloader
+from executors.storage.store import BlobStore
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.node.credentials import NodeAuth
 from statemachine.commands.artifacts import RegisterArtifact
-from tests.ringrift_cluster.api.guarded import bearer
+from statemachine.commands.tokens import CreateToken
+from statemachine.queries import ResolvedInput
+from statemachine.types import Scope
+from tests.ringrift_cluster.api.guarded import bearer, hash_secret
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -24,6 +35,41 @@ async def test_project_code_needs_the_node_scope(
     assert msgspec.msgpack.decode((await request("read", games)).content) == {games: b"games"}
     assert (await request("read", games, code)).status_code == 403
     assert msgspec.msgpack.decode((await request("node", games, code)).content) == {games: b"games", code: b"code"}
+
+
+@pytest.mark.parametrize("voters", [["http://holder"], []], ids=["from a voter", "from a follower"])
+async def test_a_node_fetches_a_batch_with_its_own_credentials(
+    guarded: Services, replica: MemoryReplica, tmp_path: Path, voters: list[str]
+) -> None:
+    games, code = guarded.files.blobs.add(b"games"), guarded.files.blobs.add(b"code")
+    replica.commit_commands(
+        RegisterArtifact(code, 4, "project", "", "gpu-1"), CreateToken("node:n", Scope.NODE, hash_secret("own"), "n")
+    )
+    files = [ResolvedInput("", digest, 5, (("holder", "http://holder"),)) for digest in (games, code)]
+    auth = NodeAuth("n", None, "own", voters)
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(create_app(guarded)), auth=auth) as http:
+        transfers = ArtifactDownloader(blobs=BlobStore(tmp_path / "fetched"), http=http, peer="n")
+        assert await fetch_small_files(transfers, files) == {games, code}
+
+
+async def test_a_proof_opens_only_the_files_of_its_batch(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    secret = hash_secret("own")
+    replica.commit_commands(CreateToken("node:n", Scope.NODE, secret, "n"))
+    requested, other = ["ab" * 32], ["ab" * 32, "cd" * 32]
+
+    async def request(digests: list[str], header: str, signed: str) -> int:
+        proof = build_node_authorization_header("n", secret, "/artifacts/batch", signed)
+        headers = {"authorization": proof, BATCH_HEADER: header}
+        return (await auth_client.post("/artifacts/batch", json={"digests": digests}, headers=headers)).status_code
+
+    batch = hash_batch_request(requested)
+    assert await request(requested, batch, batch) == 200
+    assert await request(other, batch, batch) == 401
+    assert await request(other, hash_batch_request(other), batch) == 401
+    assert await request(other, "", batch) == 401
+    assert await request(other, "", "") == 401
 
 
 @pytest.mark.parametrize("digests", [[], ["ab"], ["ab" * 32 + "\n"], ["ab" * 32] * 129])

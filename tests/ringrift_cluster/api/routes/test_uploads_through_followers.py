@@ -59,6 +59,16 @@ async def test_an_administrator_adds_a_model(voters: FakeVoterGroup, follower: h
     assert state.artifacts[DIGEST].holders == ("f1",)
 
 
+@pytest.mark.parametrize(("options", "status"), [("", 201), ("&name=model.pt", 403), ("&initial=true", 403)])
+async def test_a_model_that_needs_an_administrator_is_refused_before_it_is_stored(
+    follower: httpx.AsyncClient, tmp_path: Path, options: str, status: int
+) -> None:
+    url = f"/artifacts/{DIGEST}?kind=model&config=hex8_2p{options}"
+    response = await follower.put(url, content=BODY, headers=bearer("f2"))
+    assert response.status_code == status, response.text
+    assert (BlobStore(tmp_path / "blobs").path(DIGEST) is not None) == (status == 201)
+
+
 async def test_the_follower_registers_the_upload_of_another_node_with_its_own_token(
     voters: FakeVoterGroup, follower: httpx.AsyncClient
 ) -> None:

@@ -80,6 +80,19 @@ async def test_a_node_that_is_cut_off_from_the_leader_finds_it_by_asking(
     assert await listed(client) == VoterList(rows, 3, "b")
 
 
+@pytest.mark.parametrize("successor", ["c", None])
+async def test_the_view_of_a_former_leader_is_not_taken_for_the_leaders(
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica, successor: str | None
+) -> None:
+    former_leader = replace(replica.status(), node_id="b", role="voter", leader_id=successor)
+    replica.override_status(node_id="f1", role="follower", leader_id="b")
+    rows = [VoterRow(name, "", URLS[name], "", "voter", "silent", 9, 0, 0) for name in "ac"]
+    ask(services, {"b": former_leader}, VoterList(rows, 3, successor))
+    found = await listed(client)
+    assert found.leader_id is None
+    assert {row.node_id: row.state for row in found.voters}["b"] == "answers"
+
+
 def test_the_list_on_a_terminal_says_that_there_is_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
     rows = [VoterRow("b", "", "", "", "voter", "silent", 0, 0, 0, "row-detail")]
     emit(VoterList(rows, 3, None, "list-note"), False, format_voter_list, wide=True)
