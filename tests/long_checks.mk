@@ -56,7 +56,8 @@ test-gangs: $(STAMP) ## train with torchrun on two local nodes while killing and
 	$(BIN)/python -m pytest -q --long test-gangs tests/system/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
 
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
-	$(BIN)/python -m pytest -q -s --long test-fleet-lifecycle tests/system/cluster/test_fleet*.py \
+	$(BIN)/python -m pytest -q -s --long test-fleet-lifecycle tests/system/cluster/test_fleet.py \
+		tests/system/cluster/test_fleet_interruptions.py tests/system/cluster/test_fleet_lifecycle.py \
 		tests/ringrift_cluster/fleet tests/ringrift_cluster/cli/commands/fleet
 
 test-upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
