@@ -31,7 +31,7 @@ from ringrift_cluster.fleet.workflows.voter_lists import (
 )
 from ringrift_cluster.fleet.workflows.voters import choose_voter_ports
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
-from ringrift_cluster.raft.backup_archive import BackupContents
+from statemachine.snapshot_format import SnapshotHeader
 from statemachine.state import State
 
 
@@ -58,7 +58,8 @@ class RestorePlan:
 def plan_restore(
     runner: MachineRunner,
     cluster_files: SavedClusterDirectory,
-    backup: BackupContents,
+    header: SnapshotHeader,
+    state: State,
     hosts: Sequence[str],
     voter_addresses: str,
     settings: Mapping[str, Any],
@@ -68,11 +69,12 @@ def plan_restore(
 ) -> RestorePlan:
     """Plan a restore, or the rest of an unfinished restore, without changing a machine. Raises FleetError.
 
-    `hosts` are the machine arguments of the new voters, and `voter_addresses` is the value of `--cluster`.
+    `header` and `state` are those of the backup. `hosts` are the machine arguments of the new voters, and
+    `voter_addresses` is the value of `--cluster`.
     """
-    backup_id = identify_backup(backup.header)
+    backup_id = identify_backup(header)
     earlier = read_restore_progress(cluster_files, backup_id)
-    fleet, old_voters, default_voters = _list_known_machines(cluster_files, backup.machine.state, earlier)
+    fleet, old_voters, default_voters = _list_known_machines(cluster_files, state, earlier)
     new_voters = resolve_machine_arguments(hosts or default_voters, fleet)
     members = _choose_voter_addresses(runner, new_voters, fleet, old_voters, voter_addresses, settings)
     new_names = [target.name for target in new_voters]

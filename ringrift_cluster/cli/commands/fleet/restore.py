@@ -34,7 +34,8 @@ def run_restore_command(
     plan = plan_restore(
         runner,
         cluster_files,
-        backup.contents,
+        backup.contents.header,
+        backup.contents.machine.state,
         hosts,
         voter_addresses,
         spec.settings,

@@ -366,7 +366,9 @@ def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: 
     runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
         contents = backup.contents
-    plan = restore_plan.plan_restore(runner, site.own, contents, ["a"], "", {}, replace_logs=True)
+    plan = restore_plan.plan_restore(
+        runner, site.own, contents.header, contents.machine.state, ["a"], "", {}, replace_logs=True
+    )
     assert [(target.name, member.port) for target, member in plan.voters] == [("a", site.ports["a"])]
     assert [target.name for target in plan.followers] == ["b"]
     assert (plan.absent, plan.progress.unchecked_voters) == (["c", "gpu-1"], ["c"])
@@ -381,7 +383,9 @@ def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None
     runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
         contents = backup.contents
-    plan = restore_plan.plan_restore(runner, site.own, contents, ["a"], "", {}, replace_logs=True)
+    plan = restore_plan.plan_restore(
+        runner, site.own, contents.header, contents.machine.state, ["a"], "", {}, replace_logs=True
+    )
     assert [target.name for target in plan.root_token_holders] == ["b"]
     assert restore._find_or_create_root_token(runner, site.own, plan) == "token-of-b"
     assert ("gpu-1", "root_token") not in site.requests
