@@ -55,6 +55,7 @@ from ringrift_cluster.protocol.schedule import OfWork
 from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart
 from ringrift_cluster.protocol.sprt import SprtBounds
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentQuery, SshTournamentRun
+from ringrift_cluster.protocol.tables import ModelSearch
 from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.protocol.tournaments import MatchGames, NewTournament
 from ringrift_cluster.protocol.trials import Try
@@ -93,6 +94,7 @@ __all__ = [
     "MatchResult",
     "ModelFilter",
     "ModelQuery",
+    "ModelSearch",
     "ModelStatus",
     "Needs",
     "NewAbTest",

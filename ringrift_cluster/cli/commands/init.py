@@ -14,7 +14,6 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 
 STARTER = Path(__file__).parents[2] / "deploy" / "starter"
 SCHEMA_FILE = "ringrift.schema.json"
@@ -68,4 +67,7 @@ def print_project_file_schema() -> None:
 
 
 def _encode_project_file_json_schema() -> bytes:
+    # Imported here because it loads slowly, and `status` loads this module when it suggests `init`.
+    from ringrift_cluster.projects.manifest_schema import build_project_file_schema
+
     return json.dumps(build_project_file_schema(), indent=2).encode() + b"\n"

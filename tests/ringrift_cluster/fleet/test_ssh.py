@@ -53,9 +53,8 @@ async def test_a_new_host_key_is_taken_on_request_and_a_changed_one_never(server
     other = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
     known.write_text(f"[127.0.0.1]:{server.port} {other}")
     assert await ssh.fetch_host_key_if_unknown(machine, way) == "", "it is not new"
-    with raises_with(MachineFailed, "127.0.0.1") as caught:
+    with raises_with(MachineFailed, "127.0.0.1", "ssh-keygen", str(known)):
         await SshMachineConnection.open("n", machine, way)
-    assert "--accept-new" not in str(caught.value)
 
 
 async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_machine(

@@ -226,7 +226,8 @@ async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_p
 
         async def behind(query: Any) -> Any:
             answer = await read(query)
-            return stale.setdefault("view", answer) if isinstance(answer.value, AgentClusterView) else answer
+            is_view = isinstance(answer.value, tuple) and any(isinstance(v, AgentClusterView) for v in answer.value)
+            return stale.setdefault("view", answer) if is_view else answer
 
         one.cluster.read = behind
         await wait_until_async(lambda: "view" in stale)
