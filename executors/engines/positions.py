@@ -21,6 +21,7 @@ from statemachine.errors import UNDECODABLE
 
 #: Limits for one game.
 MAX_POSITIONS, MAX_BYTES = 5_000, 8 * 1024 * 1024
+MAX_PLAYER_NAME_LENGTH = 100
 EMPTY, OUTSIDE = ".", " "
 
 Share = Annotated[float, Meta(ge=0, le=1)]
@@ -58,7 +59,7 @@ class Position(Struct, frozen=True, omit_defaults=True):
     #: In the first position: how the board is drawn.
     appearance: Appearance | None = None
     #: In the first position: the name of each player, such as an engine and its version.
-    players: Annotated[tuple[Annotated[str, Meta(max_length=100)], ...], Meta(max_length=9)] = ()
+    players: Annotated[tuple[Annotated[str, Meta(max_length=MAX_PLAYER_NAME_LENGTH)], ...], Meta(max_length=9)] = ()
 
     def __post_init__(self) -> None:
         if self.appearance is not None:

@@ -2,7 +2,7 @@
 
 import { h, svg } from "./dom.js";
 import { TIME_AXIS, valueTicks } from "./axes.js";
-import { number, signed } from "./text.js";
+import { number } from "./text.js";
 
 export { GAMES_AXIS, STEP_AXIS } from "./axes.js";
 
@@ -238,16 +238,3 @@ export function chartWithLegend(lines, options) {
  */
 export const historyPoints = (values, from, step) =>
   values.map((value, index) => ({ x: (from + index * step) * 1000, y: value, mark: false, gap: values[index - 1] === null })).filter((point) => point.y !== null);
-
-/** Draw the log-likelihood ratio of an SPRT between its rejection and acceptance bounds. */
-export function sprtBar({ llr, lower, upper }) {
-  const x = scale(lower, upper, 6, 314);
-  const markerX = Math.min(Math.max(x(llr), 6), 314);
-  const description = `log-likelihood ratio ${signed(llr, 2)}; rejected at ${signed(lower, 2)}, accepted at ${signed(upper, 2)}`;
-  return svg("svg", { class: "range-bar", viewBox: "0 0 320 14", preserveAspectRatio: "none", role: "img", "aria-label": description },
-    svg("title", null, description),
-    svg("line", { class: "track", x1: 6, x2: 314, y1: 7, y2: 7 }),
-    svg("line", { class: "zero", x1: x(0), x2: x(0), y1: 3, y2: 11 }),
-    svg("line", { class: "done", x1: x(0), x2: markerX, y1: 7, y2: 7 }),
-    svg("circle", { cx: markerX, cy: 7, r: 4 }));
-}

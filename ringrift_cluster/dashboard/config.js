@@ -13,7 +13,6 @@ import { championLine, eloChart, rangeButtons } from "./elo_chart.js";
 import { withJobLinks } from "./job_names.js";
 import { isBaselineMetric, pairMetrics, readRuns } from "./losses.js";
 import { modelsAddress, statusBadge } from "./model_widgets.js";
-import { score } from "./gauntlets.js";
 import { configBadge, stageList } from "./pipeline.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { capitalize, capitalizeMessage, formatDuration, formatRating, formatTime, join, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
@@ -38,7 +37,8 @@ function schedulingDetails(schedule) {
 /** Link to a gating test, with its score against the model that was champion at the time. */
 function gatingScore({ spec, tally }, names) {
   const [opponent] = spec.opponent.split("@");
-  return h("a", { href: `#gating/${encodeURIComponent(spec.gauntlet)}` }, `${score(tally).join("–")} against ${names[opponent] ?? shortenDigests(opponent)}`);
+  const score = ["wins_a", "draws", "wins_b"].map((outcome) => number(tally.reduce((sum, entry) => sum + entry[outcome], 0)));
+  return h("a", { href: `#gating/${encodeURIComponent(spec.gauntlet)}` }, `${score.join("–")} against ${names[opponent] ?? shortenDigests(opponent)}`);
 }
 
 function generationsTable(name, models, { gauntlets, names }) {
@@ -48,7 +48,7 @@ function generationsTable(name, models, { gauntlets, names }) {
   const latest = models.filter((model, index) => index >= models.length - MAX_LISTED_MODELS || model.status === "champion").reverse();
   return [
     h("h2", null, "Latest rated models", h("small", null, h("a", { href: modelsAddress(name) }, "All models"))),
-    scrollable("Models", table(["Model", "Status", "Won–drawn–lost", "Elo (95 % CI)", "Created", "File"], latest.map((model) => {
+    scrollable("Models", table(["Model", "Verdict", "Won–drawn–lost", "Elo (95 % CI)", "Created", "File"], latest.map((model) => {
       const match = matchByModel.get(model.model);
       return [
         h("a", { href: `#model/${model.model}` }, h("strong", null, `g${model.generation}`)),

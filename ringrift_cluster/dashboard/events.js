@@ -13,6 +13,7 @@ const SUCCESS_EVENTS = /Promoted|Elected/;
 
 const DIGEST = /^[0-9a-f]{64}$/;
 const PIPELINE_TEST_ID = /^(gauntlet|watch)-.+-(g\d+)-[0-9a-f]{8}-/;
+const GENERATED_AB_TEST_ID = /^test-([0-9a-f]{8})[0-9a-f]{24}$/;
 
 /** Return a link to the subject of an event, or the subject's name if it has no view or dialog. */
 function subject({ kind, key, detail }) {
@@ -21,6 +22,8 @@ function subject({ kind, key, detail }) {
   if (viewName === "job" || viewName === "work") return (viewName === "job" ? jobLink : workLink)(key);
   if (viewName === "model" && DIGEST.test(key)) return linkTo("model", detail.generation ? `g${detail.generation}` : shortenDigests(key));
   if (viewName === "node") return linkTo("node", key);
+  const [, testNumber] = (kind.startsWith("Plan") && GENERATED_AB_TEST_ID.exec(key)) || [];
+  if (testNumber) return linkTo("abtest", `A/B test ${testNumber}`);
   const [, prefix, model] = (kind.startsWith("Gauntlet") && PIPELINE_TEST_ID.exec(key)) || [];
   return model ? linkTo("gating", `${prefix === "watch" ? "Regression test" : "Gating"} ${model}`) : shortenDigests(key);
 }

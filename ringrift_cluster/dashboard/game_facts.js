@@ -2,7 +2,7 @@
 
 import { nameCell } from "./board_geometry.js";
 import { nameSide } from "./board_pieces.js";
-import { formatList, pluralize } from "./text.js";
+import { formatList, number, pluralize } from "./text.js";
 
 export const gameAddress = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
 export const appearanceOf = (positions) => positions[0].appearance ?? {};
@@ -41,6 +41,20 @@ export function describeMove(appearance, { text, move = [] }) {
   if (!text) return move.map((cell) => nameCell(appearance, cell)).join(" to ") || "a move";
   // A bare number next to a move number would be unclear.
   return appearance.surface === "frame" && /^\d+( \(|$)/.test(text) ? `column ${text}` : text;
+}
+
+/** Say what a side has played, such as "Black played c4" or "Black passed". */
+export function announceMove(appearance, position) {
+  const side = position.player ? nameSide(appearance, position.player) : "A player";
+  const move = describeMove(appearance, position);
+  return move.toLowerCase() === "pass" ? `${side} passed` : `${side} played ${move}`;
+}
+
+/** Label the ply with an index in a move list. In chess, only White's plies have a number, which counts full moves. */
+export function numberMove(positions, index) {
+  const ply = (positions[0].ply ?? 0) + index;
+  if (appearanceOf(positions).pieces !== "chess") return number(ply + 1);
+  return ply % 2 ? (index ? "" : `${(ply + 1) / 2}…`) : `${ply / 2 + 1}.`;
 }
 
 /** Name a move without the remark in parentheses that can follow its name. */

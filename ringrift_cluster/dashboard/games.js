@@ -8,7 +8,7 @@ import { gameGallery } from "./game_gallery.js";
 import { countPlayers } from "./game_panel.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { replaySection } from "./replay.js";
-import { capitalize, formatTime, join, number, pluralize } from "./text.js";
+import { capitalize, formatTime, join, number, pluralize, shortenPlayerNames } from "./text.js";
 import { configNames, scrollable } from "./widgets.js";
 
 const MAX_FILES = 100;
@@ -28,7 +28,8 @@ const recordSection = ({ positions: [record] }) => h("section", { class: "card g
   record.text && h("p", { id: "record-note", class: "dim" }, capitalize(record.text)));
 
 /** Name the players. Training data comes from self-play, so the file's model played every side. */
-const namePlayers = ({ positions }, file) => positions[0].players ?? Array(countPlayers(positions)).fill(file && file.kind !== "records" ? file.model : "");
+const namePlayers = ({ positions }, file) =>
+  shortenPlayerNames(positions[0].players ?? Array(countPlayers(positions)).fill(file && file.kind !== "records" ? file.model : ""));
 
 /** Summarize the newest files with one row for each model. */
 function modelTable(config, files, selectedFile) {

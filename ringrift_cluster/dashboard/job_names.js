@@ -20,13 +20,24 @@ const ID_FORMS = [
   [/^rating-(.+?)-[0-9a-f]{12}-(.+)-\d+-\d+$/, (baseline) => `Rating match against ${baseline}`],
 ];
 
+/** The generated IDs that name no config. A test is identified by the first digits of its ID, as in the list of tests. */
+const ID_FORMS_WITHOUT_CONFIG = [
+  [/^audit\/[0-9a-f]{24}$/, () => "Audit of a match"],
+  [/^test-([0-9a-f]{8})[0-9a-f]{24}\/test-(\d+)$/, (test, number) => `A/B test ${test}${batch(number)}`],
+  [/^gauntlet-([0-9a-f]{8})[0-9a-f]{24}-(\d+)$/, (test, number) => `Gating test ${test}${batch(number)}`],
+];
+
 /** Return {name, config} for the ID of a work item, such as "Training g4". `config` is empty if the ID names none. */
 export function describeWork(workId) {
   for (const [pattern, formatName] of ID_FORMS) {
     const [, config, ...parts] = pattern.exec(workId) ?? [];
     if (config) return { name: formatName(...parts), config };
   }
-  return { name: /^audit\/[0-9a-f]{24}$/.test(workId) ? "Audit of a match" : shortenDigests(workId), config: "" };
+  for (const [pattern, formatName] of ID_FORMS_WITHOUT_CONFIG) {
+    const match = pattern.exec(workId);
+    if (match) return { name: formatName(...match.slice(1)), config: "" };
+  }
+  return { name: shortenDigests(workId), config: "" };
 }
 
 /** Return {name, config} for the ID of a job, such as "Training g4, attempt 2". */

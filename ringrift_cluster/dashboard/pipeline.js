@@ -2,9 +2,9 @@
 
 import { h } from "./dom.js";
 import { badge, toneIcon, toneOf } from "./badges.js";
-import { sprtBar } from "./chart.js";
+import { llrBar } from "./elo_bars.js";
 import { withJobLinks } from "./job_names.js";
-import { capitalizeMessage, pluralize } from "./text.js";
+import { capitalizeMessage, firstClause, pluralize } from "./text.js";
 
 export const STAGE_TITLES = { selfplay: "Self-play", training: "Training", gating: "Gating" };
 /** The states of a stage that need attention, most severe first. */
@@ -26,7 +26,7 @@ const stageTone = ({ state }) => (state === "waiting" ? "neutral" : toneOf(state
 export const stageBadge = (stage) => badge(stage.state, stage.state, stageTone(stage));
 
 function progressBar({ stage, progress, gating }, config) {
-  if (gating) return h("div", { class: "llr" }, h("span", null, "reject"), sprtBar(gating), h("span", null, "accept"));
+  if (gating) return h("div", { class: "llr" }, h("span", null, "reject"), llrBar(gating), h("span", null, "accept"));
   return progress?.target > 0 && h("progress", { value: Math.min(progress.count, progress.target), max: progress.target, "aria-label": `${STAGE_TITLES[stage]} of ${config}` });
 }
 
@@ -39,7 +39,7 @@ function summaryLink({ state, summary, job, gating }) {
 
 /** Explain a problem in full. An ordinary wait needs only the first clause of its reason. */
 function detailLine({ state, detail, job }) {
-  if (!PROBLEM_STATES.includes(state)) return detail && h("p", { class: "detail", title: detail }, withJobLinks(capitalizeMessage(detail.split(/[:;] /)[0])));
+  if (!PROBLEM_STATES.includes(state)) return detail && h("p", { class: "detail", title: detail }, withJobLinks(capitalizeMessage(firstClause(detail))));
   return [h("p", { class: "detail" }, withJobLinks(capitalizeMessage(detail))), job && h("p", null, h("a", { href: jobAddress(job) }, "Show the log"))];
 }
 

@@ -6,7 +6,7 @@ import { nameSide, pieceIcon } from "./board_pieces.js";
 import { board } from "./boards.js";
 import { championHistory } from "./champions.js";
 import { isGame } from "./branch_groups.js";
-import { appearanceOf, describeMove, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
+import { announceMove, appearanceOf, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
 import { countPlayers, isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
 import { findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
 import { hasScope, store } from "./polling.js";
@@ -178,7 +178,7 @@ function describeTurn(appearance) {
   const replies = game.pendingMoves ? [] : game.turns.slice(findUsersLastTurn() + 1, -1);
   const cursor = usesKeyboard && selectableCells().get(cursorCell());
   return join([
-    replies.map(({ player, text, choice }) => `${nameSide(appearance, player)} played ${describeMove(appearance, { text: text || choice })}`).join(", "),
+    replies.map(({ player, text, choice }) => announceMove(appearance, { player, text: text || choice })).join(", "),
     game.result && currentTurn().text,
     cursor && `Enter selects ${cursor.label}`,
   ]) || `You play ${nameSide(appearance, game.player)}`;

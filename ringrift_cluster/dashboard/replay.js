@@ -3,7 +3,7 @@
 import { h, svg } from "./dom.js";
 import { nameSide } from "./board_pieces.js";
 import { board } from "./boards.js";
-import { appearanceOf, countMoves, describeLength, describeMove, describeOutcome, findWinners } from "./game_facts.js";
+import { announceMove, appearanceOf, countMoves, describeLength, describeOutcome, findWinners } from "./game_facts.js";
 import { isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
 import { join, number, pluralize } from "./text.js";
 
@@ -72,7 +72,7 @@ function controls({ positions }) {
 function describePosition(game) {
   const appearance = appearanceOf(game.positions);
   const previous = game.positions[replay.index - 1];
-  const move = previous && `${previous.player ? nameSide(appearance, previous.player) : "A player"} played ${describeMove(appearance, previous)}`;
+  const move = previous && announceMove(appearance, previous);
   const isFinal = replay.index === lastIndex();
   return join([move, isFinal && describeOutcome(game), isFinal && game.positions.at(-1).text]) || (game.positions[0].ply ? "The position after the opening" : "The initial position");
 }

@@ -46,7 +46,11 @@ function rankByUrgency({ row, branchRows }) {
 }
 
 function configSections(entries) {
-  if (entries.length <= MAX_CARDS) return entries.map(configCard);
+  if (entries.length <= MAX_CARDS) {
+    // Only a lasting failure moves a card, which keeps its color.
+    const isFailing = (index) => findProblem(entries[index].row)?.state === "failing";
+    return [...entries.keys()].sort((a, b) => isFailing(b) - isFailing(a)).map((index) => configCard(entries[index], index));
+  }
   const ranked = entries.toSorted((a, b) => rankByUrgency(a) - rankByUrgency(b));
   return [ranked.slice(0, CARDS_BEFORE_TABLE).map(configCard), configTable(ranked.slice(CARDS_BEFORE_TABLE))];
 }

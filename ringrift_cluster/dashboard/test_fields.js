@@ -58,7 +58,7 @@ function playerField(form, name, label, defaultValue) {
     h("label", null, label, h("select", { name },
       playerGroups(form).map(([title, options]) => h("optgroup", { label: title }, options.map(option(selected)))),
       option(selected)([OTHER_PLAYER, "Another player, or one with options …"]))),
-    selected === OTHER_PLAYER && inputField(form, `${name}_other`, "Name, as in the command line", "", { required: true, placeholder: "g12@gumbel-mcts:64" }));
+    selected === OTHER_PLAYER && inputField(form, `${name}_other`, "Name, as in the command line", "", { required: true, placeholder: form.models.length ? "g12@gumbel-mcts:64" : "current,Hash=64" }));
 }
 
 function stoppingFields(form) {

@@ -14,7 +14,7 @@ import { breadcrumbs, compareAddress, modelLink } from "./model_widgets.js";
 import { hasScope, readCached, toLocalTime } from "./polling.js";
 import { describeBook, faultCounts, nodesSection, reviewNotes } from "./reviews.js";
 import { KIND_LABELS, countGames, describeLength, resultBadge, summarize, testAddress, testTitle } from "./test_table.js";
-import { capitalize, formatBytes, formatCounts, formatEloDifference, formatEloEstimate, formatEloInterval, formatTime, intervalLabel, isFiniteElo, join, number, pluralize, shortenDigests, signed } from "./text.js";
+import { capitalize, capitalizeMessage, formatBytes, formatCounts, formatEloDifference, formatEloEstimate, formatEloInterval, formatTime, intervalLabel, isFiniteElo, join, number, pluralize, shortenDigests, signed } from "./text.js";
 import { definitionList } from "./widgets.js";
 
 const WORK_ITEMS_PER_PAGE = 20;
@@ -68,7 +68,7 @@ function verdictCard(test) {
   const { sprt, review } = test;
   const faultFigure = (label, kind) => (review.faults ? [label, faultCounts(review.faults, kind), "first player / opponent"] : [label, "–", "not reported"]);
   return h("section", { id: "verdict", class: "card", "aria-label": "Verdict" },
-    h("p", { class: "lead" }, summarize(test) || test.result, test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
+    h("p", { class: "lead" }, capitalizeMessage(summarize(test) || test.result), test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
     reviewNotes(review),
     keyFigures([
       ["Won–drawn–lost", formatScore(test), [scoreBar(test), `${describeLength(test)} games`]],

@@ -4,13 +4,13 @@ import { h } from "./dom.js";
 import { badge } from "./badges.js";
 import { formatBounds, formatScore, llrBar, scoreBar } from "./elo_bars.js";
 import { faultCounts } from "./reviews.js";
-import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, shortenDigests, signed } from "./text.js";
+import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, shortenPlayerNames, signed } from "./text.js";
 import { ago, scrollable } from "./widgets.js";
 
 export const KIND_LABELS = { gating: "gating", regression: "regression", ab: "A/B" };
 
 export const testAddress = ({ kind, test_id: id }) => `#${kind === "ab" ? "abtest" : "gating"}/${encodeURIComponent(id)}`;
-export const testTitle = (test) => `${shortenDigests(test.name_a)} against ${shortenDigests(test.name_b)}`;
+export const testTitle = (test) => shortenPlayerNames([test.name_a, test.name_b]).join(" against ");
 export const countGames = ({ wins, draws, losses }) => wins + draws + losses;
 export const describeLength = (test) => `${number(countGames(test))} of ${test.sprt ? "at most " : ""}${number(test.max_games)}`;
 

@@ -46,6 +46,17 @@ export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
 /** Capitalize a message, unless its first word looks like an identifier, such as a node name. */
 export const capitalizeMessage = (text) => (/^[a-z]+ (?!is |has |needs )[a-z]/.test(text) ? capitalize(text) : text);
 
+/** Return a message up to its first colon or semicolon that is not inside parentheses or a command. */
+export const firstClause = (text) => /^(?:\([^)]*\)|`[^`]*`|(?![:;] ).)*/.exec(text)[0];
+
+/** Shorten the names of the players of a match. Players that differ only in their options are named by those options. */
+export function shortenPlayerNames(names) {
+  const [base] = names[0]?.split(",") ?? [];
+  const differInOptions = new Set(names).size > 1 && names.every((name) => name === base || name.startsWith(`${base},`));
+  const isCodeVersion = /^(build|git):/.test(base);
+  return names.map((name) => (differInOptions && isCodeVersion ? name.slice(base.length + 1) || "default options" : shortenDigests(name)));
+}
+
 /** Format a list as "a", "a and b" or "a, b and 7 more". */
 export function formatList(names, limit = 4) {
   const parts = names.length > limit ? [...names.slice(0, limit - 1), `${number(names.length - limit + 1)} more`] : names;

@@ -12,7 +12,7 @@ from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
 from ringrift_cluster.diagnostics import activity
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.protocol.overview import StageOverview, StageProgress, StageState
+from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageProgress, StageState
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from statemachine import queries
@@ -34,6 +34,7 @@ MAX_CHECKED_ITEMS = 16
 
 #: The IDs of the work items that have a job, by work type and config.
 LiveItems = Mapping[tuple[str, str], Sequence[str]]
+PipelineSource = Callable[[], Pipeline]
 
 
 def collect_live_items(state: State) -> LiveItems:
@@ -46,11 +47,12 @@ def collect_live_items(state: State) -> LiveItems:
 
 
 def describe_stages(
-    state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: Callable[[], Pipeline]
+    state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: PipelineSource | None
 ) -> list[StageOverview]:
     """Return self-play, training and gating, or nothing for a config that only plays tests or a branch that has ended.
 
-    `get_pipeline` can require a scheduling pass, so it is called only for a stage whose work is waiting.
+    `get_pipeline` can require a scheduling pass, so it is called only for a stage whose work is waiting. Without it,
+    such a stage is reported as queued.
     """
     branch = state.branches.get(key)
     if config.evaluation_only or (branch is not None and branch.status is not BranchStatus.RUNNING):
@@ -60,11 +62,20 @@ def describe_stages(
     return [replace(stage, detail=stage.detail.partition("\n")[0][: activity.MAX_DETAIL]) for stage in stages]
 
 
+def describe_retry(state: State, key: str, config: GameConfig, live_items: LiveItems) -> activity.Activity | None:
+    """Describe the first stage that is retrying, so that the activity of a config agrees with its stages."""
+    for stage in describe_stages(state, key, config, live_items, None):
+        if stage.state is StageState.RETRYING:
+            label = activity.STAGE_LABELS.get(stage.stage, stage.stage)
+            return activity.Activity(ConfigState.FAILING, f"{label} failed; retrying", stage.detail)
+    return None
+
+
 class _StageInspector:
     """Describes the stages of one config. Each stage starts with its progress, to which its condition is added."""
 
     def __init__(
-        self, state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: Callable[[], Pipeline]
+        self, state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: PipelineSource | None
     ) -> None:
         self._state = state
         self._key = key
@@ -149,7 +160,8 @@ class _StageInspector:
                 return replace(stage, state=StageState.BLOCKED, detail=f"the setting template/{template} is missing")
             if not state.index.count_open_items(work_type, key, WorkStatus.PENDING):
                 continue
-            view = next((view for view in self._get_pipeline().stages if view.stage == work_type), None)
+            views = self._get_pipeline().stages if self._get_pipeline else ()
+            view = next((view for view in views if view.stage == work_type), None)
             # In a large cluster the pipeline is cached, and can be older than the item.
             if view is None or not view.pending or view.running or view.starting:
                 return replace(stage, state=StageState.QUEUED)

@@ -18,7 +18,8 @@ from executors.agent.interactive.play import TooManyPlayRequests
 from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRequestsError
 from executors.engines import positions
 from executors.engines.protocol import BadMove, EngineResponseError
-from ringrift_cluster.api.admission.players import build_model_display_names, resolve_model
+from executors.engines.version_players import extract_code_version_prefix
+from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, NodeResponse, forward_request, to_streaming_response
@@ -121,8 +122,22 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
         raise Problem("busy", str(error)) from None
     except GameDisplayError as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
+    if game_positions[0].players:
+        first = game_positions[0]
+        names = await read_state(call, lambda state: _name_players(state, digest, first.players))
+        game_positions = (replace(first, players=names), *game_positions[1:])
     game = ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
     return _shorten_game(game, query.last) if query.last else game
+
+
+def _name_players(state: State, digest: str, players: tuple[str, ...]) -> tuple[str, ...]:
+    """Replace the stored names that a referee has copied into a game record by the names that tests show."""
+    artifact = state.artifacts.get(digest)
+    if artifact is None:
+        return players
+    known_players = [name for name in players if extract_code_version_prefix(name) or name[:64] in state.models]
+    names = PlayerNameResolver(state, artifact.config).build_display_names(known_players)
+    return tuple(names.get(name, name)[: positions.MAX_PLAYER_NAME_LENGTH] for name in players)
 
 
 def _shorten_game(game: ShownGame, count: int) -> ShownGame:

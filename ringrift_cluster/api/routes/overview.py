@@ -17,11 +17,11 @@ from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
-from ringrift_cluster.diagnostics.stages import collect_live_items, describe_stages
+from ringrift_cluster.diagnostics.stages import collect_live_items, describe_retry, describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.ratings import RatingCache
-from ringrift_cluster.protocol.overview import ConfigOverview, Overview, OverviewQuery, QuarantinedNode
+from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview, OverviewQuery, QuarantinedNode
 from ringrift_cluster.protocol.pipeline import Pipeline
 from statemachine import queries
 from statemachine.accounting import prices
@@ -64,7 +64,10 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
                 state, key, lambda: build_pipeline_status(state, key, config, get_explainer(state))
             )
 
-        row = _build_row(state, key, describe_activity(state, key, config, get_pipeline))
+        activity = describe_activity(state, key, config, get_pipeline)
+        if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
+            activity = describe_retry(state, key, config, get_live_items(state)) or activity
+        row = _build_row(state, key, activity)
         if query.stages:
             row = replace(row, stages=describe_stages(state, key, config, get_live_items(state), get_pipeline))
         return _UnratedRow(row, *champion_history.read_results_and_periods(state, key))

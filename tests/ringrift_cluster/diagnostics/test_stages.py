@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.work_items import compute_retry_time_ms
-from ringrift_cluster.diagnostics.stages import collect_live_items, describe_stages
+from ringrift_cluster.diagnostics.stages import collect_live_items, describe_retry, describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.overview import StageOverview, StageProgress, StageState
 from statemachine.commands.configs import PauseConfig
@@ -66,6 +66,8 @@ def test_a_stage_is_retrying_only_if_its_program_failed(
     fail_job(fleet, job, "no lr\nmore", error_class)
     found = describe(fleet)[stage]
     assert ((found.state, found.detail, found.job) == (StageState.RETRYING, "no lr", job.job)) is is_retrying
+    retry = describe_retry(fleet.state, CONFIG, fleet.state.configs()[CONFIG], collect_live_items(fleet.state))
+    assert (retry and retry.detail) == ("no lr" if is_retrying else None)
 
 
 def test_a_retry_is_reported_until_it_gets_further_than_the_failed_job() -> None:

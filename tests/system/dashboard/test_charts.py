@@ -123,3 +123,35 @@ def test_every_job_of_the_pipeline_has_a_name_without_digests(page: Page) -> Non
     assert [job.job for job, name in zip(jobs, names, strict=True) if name["config"] != job.config] == []
     assert not [name for name in names if re.search("[0-9a-f]{8}", name["name"])]
     assert own_name == {"name": "my-run.v2", "config": ""}
+
+
+@long
+def test_the_jobs_of_a_test_with_a_generated_id_have_short_and_distinct_names(page: Page) -> None:
+    ids = [f"{stem}-{number}.1" for stem in (f"test-{'a' * 32}/test", f"gauntlet-{'a' * 32}") for number in (0, 1)]
+    names = call_module(page, "job_names", "({ describeJob }, job) => describeJob(job).name", ids)
+    assert len(set(names)) == len(ids)
+    assert not [name for name in names if "a" * 9 in name]
+
+
+@long
+def test_a_shortened_message_never_ends_inside_parentheses_or_a_command(page: Page) -> None:
+    clauses = ["x failed (games: 40)", "paused (new: 4; limit: 2)", "run `a: b`", "waiting", "open ("]
+    messages = [f"{clause}{rest}" for clause in clauses for rest in ("", ": advice", "; advice")]
+    shortened = call_module(page, "text", "({ firstClause }, message) => firstClause(message)", messages)
+    assert shortened == [clause for clause in clauses for _ in range(3)]
+
+
+@long
+def test_chess_moves_are_numbered_as_in_pgn_and_other_moves_by_ply(page: Page) -> None:
+    function = "({ numberMove }, first) => [0, 1, 2].map((index) => numberMove([first], index))"
+    games = [{"ply": 8}, *({"ply": ply, "appearance": {"pieces": "chess"}} for ply in (8, 9))]
+    labels = call_module(page, "game_facts", function, games)
+    assert labels == [["9", "10", "11"], ["5.", "", "6."], ["5…", "6.", ""]]
+
+
+@long
+def test_players_are_named_by_their_options_only_if_they_share_a_code_version(page: Page) -> None:
+    function = "({ shortenPlayerNames }, names) => shortenPlayerNames(names)"
+    unchanged = [["git:1,n=1", "git:2,n=2"], ["git:1,n=1", "git:1,n=1"], ["git:1", "git:12"], ["Tal, M", "Tal, N"], []]
+    assert call_module(page, "text", function, unchanged) == unchanged
+    assert call_module(page, "text", function, [["build:1,n=1", "build:1,n=2,h=3"]]) == [["n=1", "n=2,h=3"]]

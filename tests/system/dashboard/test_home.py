@@ -76,6 +76,9 @@ def test_the_headline_follows_training_from_progress_to_failure(page: Page, url:
     assert MARKUP in wait_for_stage(page, "training", "retrying")
     assert (read_tone(page), page.count("#needs")) == ("warning", 0)
     assert CONFIG in page.text("h1")
+    run_until_job(fleet, job.work)
+    (row,) = httpx.get(f"{url}/overview?config={CONFIG}").json()["configs"]
+    assert (row["state"], row["detail"]) == ("failing", MARKUP), "`status` also reports the retry while it runs"
 
     fail_training_permanently(fleet, CONFIG, MARKUP)
     wait_for_stage(page, "training", "failing")
@@ -125,14 +128,15 @@ def test_a_config_is_paused_and_resumed_without_a_reason(page: Page, url: str, f
     assert not fleet.state.paused_configs
 
 
-def test_among_thirty_configs_the_failing_one_comes_first(page: Page, url: str, fleet: Fleet) -> None:
+@pytest.mark.parametrize("count", [5, 30])
+def test_the_failing_config_comes_first(page: Page, url: str, fleet: Fleet, count: int) -> None:
     fail_training_permanently(fleet, CONFIG, "no lr")
     config = fleet.state.configs()[CONFIG]
-    fleet.apply(*(change_setting(f"config/a{number}", config) for number in range(30 - len(fleet.state.configs()))))
+    fleet.apply(*(change_setting(f"config/a{number}", config) for number in range(count - len(fleet.state.configs()))))
     page.open(url)
     page.wait_for(f"#needs + {CARD}")
-    assert page.count(".config-card, #other-configs tbody tr") == 30
-    assert page.count("[data-stage] .badge, #other-configs .badge") == 90
+    assert page.count(".config-card, #other-configs tbody tr") == count
+    assert page.count("[data-stage] .badge, #other-configs .badge") == 3 * count
     assert find_violations(page) == []
 
 

@@ -8,7 +8,7 @@ import pytest
 from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRequestsError
 from executors.engines.positions import Position
 from ringrift_cluster.api.context import Services
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import AddModel, RegisterArtifact
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -51,6 +51,22 @@ async def test_a_game_that_is_not_shown_says_why(
     answer = await client.get(f"/games/{digest(1)}?number=2")
     assert (answer.status_code, answer.json()["code"]) == (status, code)
     assert said in answer.json()["detail"]
+
+
+async def test_players_of_the_cluster_get_their_display_names_and_other_names_stay(
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica, files: None
+) -> None:
+    model = digest(50)
+    replica.commit_commands(AddModel(model, 9, "hex8_2p", "gpu-1", "model.pt"))
+    others = ["me@example.org", "Stockfish 15", "build:0123456789ab/options:0123456789ab"]
+
+    async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
+        return (Position(board=("..",), players=(f"{model}@mcts", *others)),)
+
+    services.files.read_game = read_game
+    (position,) = (await client.get(f"/games/{digest(1)}")).json()["positions"]
+    generation = replica.live_state().models[model].generation
+    assert position["players"] == [f"g{generation}@mcts", *others]
 
 
 async def test_non_game_file_is_not_read(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
