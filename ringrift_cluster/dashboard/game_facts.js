@@ -57,5 +57,8 @@ export function numberMove(positions, index) {
   return ply % 2 ? (index ? "" : `${(ply + 1) / 2}…`) : `${ply / 2 + 1}.`;
 }
 
-/** Name a move without the remark in parentheses that can follow its name. */
-export const nameMove = (appearance, position) => describeMove(appearance, position).replace(/ \(.*\)$/s, "");
+/** Name a move for a list, without the remark in parentheses that can follow its name, and with short cell names. */
+export function nameMove(appearance, position) {
+  const description = describeMove(appearance, position);
+  return position.text ? description.replace(/ \(.*\)$/s, "") : description.replace(/row (\d+), column (\d+)/g, "r$1c$2").replaceAll(" to ", "–");
+}

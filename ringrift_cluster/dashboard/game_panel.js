@@ -3,7 +3,7 @@
 import { h, svg } from "./dom.js";
 import { badge } from "./badges.js";
 import { colorClass, nameSide, pieceIcon } from "./board_pieces.js";
-import { appearanceOf, nameMove, numberMove } from "./game_facts.js";
+import { appearanceOf, describeMove, nameMove, numberMove } from "./game_facts.js";
 
 const MAX_INLINE_NAME_LENGTH = 20;
 const GOALS = { "top-bottom": "top to bottom", "left-right": "left to right" };
@@ -48,7 +48,7 @@ export function moveList(positions, index, select) {
   return h("div", { key: "moves", class: "moves", tabindex: 0, role: "group", "aria-label": "Moves" },
     positions.length === 1 && h("p", { class: "dim" }, "No moves yet"),
     h("ol", null, positions.slice(0, -1).map((position, moveIndex) => h("li", null,
-      h(select ? "button" : "span", { class: "move", tabindex: select && -1, title: position.text, "aria-current": moveIndex + 1 === index ? "step" : null, onclick: select && (() => select(moveIndex + 1)) },
+      h(select ? "button" : "span", { class: "move", tabindex: select && -1, title: describeMove(appearance, position), "aria-current": moveIndex + 1 === index ? "step" : null, onclick: select && (() => select(moveIndex + 1)) },
         h("small", null, numberMove(positions, moveIndex)),
         position.player ? h("span", { class: `swatch ${colorClass(appearance, position.player)}` }) : null,
         h("span", { class: "name" }, nameMove(appearance, position)))))));

@@ -57,12 +57,16 @@ export const failedSources = (sources) => sources.filter((name) => fetches[name]
 /** Return the sources to poll for a view. Every view shows alerts, and a follower gets the trend alerts from a voter. */
 export const withCommonSources = (sources) => ["rights", "nodes", ...(store.status?.role === "follower" ? ["trends"] : []), ...sources];
 
+const listChampions = ({ configs }) => configs.map((row) => row.champion_digest).join();
+
 async function refresh(name, nowMs) {
   const record = { intervalFactor: 1, ...fetches[name], atMs: nowMs, eventSeq: store.status.event_seq };
   fetches[name] = record;
   try {
     const response = await read(SOURCES[name].path);
     if (name === "pending") response.items = response.items.map(withWorkDefaults);
+    // A new champion must not be shown with the rating of its predecessor.
+    if (name === "overview" && store.overview && listChampions(response) !== listChampions(store.overview)) await refresh("champions", nowMs);
     store[name] = response;
     // A cached node table can be older than the last event, so it is requested again until it has caught up.
     const isBehind = name === "nodes" && response.summary.at_ms < lastEventClockMs;

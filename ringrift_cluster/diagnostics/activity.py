@@ -24,7 +24,7 @@ from statemachine.evaluation.validations import iter_candidates_with_failed_eval
 from statemachine.jobs.retries import BLAMELESS
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
-from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -137,23 +137,27 @@ def _describe_training_retry(state: State, key: str) -> Activity | None:
     return Activity(ConfigState.FAILING, f"{item.spec.work_type} failed; retrying", summarize_item_error(state, item))
 
 
-def describe_failed_model_stage(state: State, key: str, config: GameConfig) -> Activity | None:
-    """Describe the stage that has failed most recently since the config's last model, unless it is running again."""
-    stages = list_model_stages(config)
-    for stage in stages:
-        if count_live_items(state, key, stage):
-            return None
+def list_failed_model_items(state: State, key: str, config: GameConfig) -> list[Work]:
+    """Return the items of the model stages that have used up their attempts since the config's last model."""
     newest_model = next(reversed(state.index.models.get(key, ())), None)
     since_ms = state.models[newest_model[1]].created_at_ms if newest_model else 0
     if branch := state.branches.get(key):
         since_ms = max(since_ms, branch.started_at_ms)
     failed_items = []
-    for stage in stages:
+    for stage in list_model_stages(config):
         newest_first = islice(reversed(state.index.failed.get((stage, key), ())), MAX_SCANNED_FAILURES)
         for _, name in takewhile(lambda entry: entry[0] > since_ms, newest_first):
             # Items that users have submitted do not block the pipeline.
             if name.startswith((f"training-{key}-", f"initial-{key}-")):
                 failed_items.append(state.work[name])
+    return failed_items
+
+
+def describe_failed_model_stage(state: State, key: str, config: GameConfig) -> Activity | None:
+    """Describe the stage that has failed most recently since the config's last model, unless it is running again."""
+    if any(count_live_items(state, key, stage) for stage in list_model_stages(config)):
+        return None
+    failed_items = list_failed_model_items(state, key, config)
     if not failed_items:
         return None
     latest = max(failed_items, key=lambda item: item.finished_at_ms)

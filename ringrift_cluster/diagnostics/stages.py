@@ -63,9 +63,9 @@ def describe_stages(
 
 
 def describe_retry(state: State, key: str, config: GameConfig, live_items: LiveItems) -> activity.Activity | None:
-    """Describe the first stage that is retrying, so that the activity of a config agrees with its stages."""
+    """Describe a failed stage of a running or waiting config, so that its activity agrees with its stages."""
     for stage in describe_stages(state, key, config, live_items, None):
-        if stage.state is StageState.RETRYING:
+        if stage.state in (StageState.RETRYING, StageState.FAILING):
             label = activity.STAGE_LABELS.get(stage.stage, stage.stage)
             return activity.Activity(ConfigState.FAILING, f"{label} failed; retrying", stage.detail)
     return None
@@ -106,7 +106,11 @@ class _StageInspector:
         newest_model = next(reversed(state.index.models.get(key, ())), None)
         succeeded_at_ms = state.models[newest_model[1]].created_at_ms if newest_model else 0
         failure = activity.describe_failed_model_stage(state, key, self._config)
-        return self._add_condition(stage, work_types, failure, succeeded_at_ms)
+        stage = self._add_condition(stage, work_types, failure, succeeded_at_ms)
+        # Otherwise the state would alternate between failing and retrying with every further attempt.
+        if stage.state is StageState.RETRYING and activity.list_failed_model_items(state, key, self._config):
+            return replace(stage, state=StageState.FAILING)
+        return stage
 
     def describe_gating(self) -> StageOverview:
         state, key = self._state, self._key

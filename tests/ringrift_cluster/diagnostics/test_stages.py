@@ -102,7 +102,8 @@ def test_failed_training_is_a_problem_until_a_model_is_produced() -> None:
     while fleet.state.now_ms < compute_retry_time_ms(fleet.state, failed_item):
         fleet.send_heartbeats(5_000)
     replacement = run_until_job(fleet, f"training-{CONFIG}-")
-    assert describe(fleet)["training"].state is StageState.RETRYING
+    assert describe(fleet)["training"].state is StageState.FAILING
+    assert describe_retry(fleet.state, CONFIG, fleet.state.configs()[CONFIG], collect_live_items(fleet.state))
     fleet.finish_job(replacement)
     assert describe(fleet)["training"].state not in PROBLEMS
 

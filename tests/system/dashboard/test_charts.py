@@ -150,6 +150,14 @@ def test_chess_moves_are_numbered_as_in_pgn_and_other_moves_by_ply(page: Page) -
 
 
 @long
+def test_moves_without_a_name_are_short_enough_for_the_move_list(page: Page) -> None:
+    moves = [[[5, 2]], [[5, 3]], [[5, 2], [4, 2]]]
+    names = call_module(page, "game_facts", "({ nameMove }, move) => nameMove({}, { move })", moves)
+    assert len(set(names)) == len(moves)
+    assert max(map(len, names)) < 10
+
+
+@long
 def test_players_are_named_by_their_options_only_if_they_share_a_code_version(page: Page) -> None:
     function = "({ shortenPlayerNames }, names) => shortenPlayerNames(names)"
     unchanged = [["git:1,n=1", "git:2,n=2"], ["git:1,n=1", "git:1,n=1"], ["git:1", "git:12"], ["Tal, M", "Tal, N"], []]

@@ -40,6 +40,15 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
         yield url
 
 
+def test_names_of_moves_and_players_stay_text(page: Page, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = Position(board=("..",), player=1, text="<b>move</b>", players=("<b>one</b>", "<b>two</b>"))
+    monkeypatch.setitem(GAMES, 1, (first, Position(board=("1.",), value=(1.0, 0.0), text="<b>end</b>")))
+    page.open(f"{url}/{FILE}/1")
+    text = page.wait_for("#replay")
+    assert [name for name in ("move", "one", "two", "end") if f"<b>{name}</b>" not in text] == []
+    assert page.count("main b") == 0
+
+
 def test_a_game_opens_at_its_end_and_is_stepped_through_with_the_keyboard(page: Page, url: str) -> None:
     address = f"{url}/{FILE}"
     page.open(f"{address}/3")

@@ -115,6 +115,27 @@ def test_outdated_data_is_not_reported_as_progress(page: Page, url: str, path: s
     assert (read_tone(page), page.count(f"{CARD} .stage")) == ("warning", 3)
 
 
+def test_a_new_champion_appears_together_with_its_rating(page: Page, url: str, fleet: Fleet) -> None:
+    page.open(url)
+    page.wait_for(f"{CARD} .rating")
+    promotions = fleet.state.totals[CONFIG].promotions
+    while fleet.state.totals[CONFIG].promotions == promotions:
+        fleet.run_round()
+    (row,) = httpx.get(f"{url}/overview?config={CONFIG}").json()["configs"]
+    # After ten seconds the pipelines are due for a refresh, but the ratings are not.
+    page.run_script("const now = Date.now; Date.now = () => now() + 10_000; dispatchEvent(new Event('poll'))")
+    page.wait_for(f'{CARD} > header a[href$="{row["champion_digest"]}"]')
+    assert page.numbers(f"{CARD} .rating strong") == [pytest.approx(row["elo"], abs=1)]
+
+
+def test_selecting_the_current_view_again_keeps_the_navigation_on_the_screen(page: Page, url: str) -> None:
+    page.open(f"{url}#strength")
+    page.wait_for(CARD)
+    page.run_script("document.body.style.minHeight = '300vh'")
+    page.click("#views [aria-current]")
+    assert page.run_script("return scrollY") == 0
+
+
 def test_a_config_is_paused_and_resumed_without_a_reason(page: Page, url: str, fleet: Fleet) -> None:
     page.open(url)
     page.follow_link("#pause-config/", CARD)
