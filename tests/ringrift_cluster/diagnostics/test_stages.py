@@ -15,7 +15,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.types import Needs
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, GrowingFleet
-from tests.support.pipelines import fail_job, fail_training_permanently, report_steps, run_until_job
+from tests.support.stage_states import fail_job, fail_training_permanently, report_steps, run_until_job
 from tests.support.state_machine import change_setting
 
 CONFIG = "connect4_2p"

@@ -15,7 +15,7 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, KEY, GrowingFleet
 from tests.support.http_server import serve_app
-from tests.support.pipelines import fail_job, fail_training_permanently, report_steps, run_until_job
+from tests.support.stage_states import fail_job, fail_training_permanently, report_steps, run_until_job
 from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import DIALOG, Page
 from tests.system.dashboard.test_operations import AXE, FIND_VIOLATIONS
