@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, large_files, releases, small_files
+from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, large_files, releases, small_files, write_cost
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
@@ -93,6 +93,13 @@ def test_the_large_files_benchmark_runs_all_operations() -> None:
     baseline_rounds, current_rounds = large_files.main(["--mib", "9", "--rounds", "1"]).values()
     assert {"fetch", "push"} <= baseline_rounds[0].operations.keys()
     assert {"push", "job directory", "cluster restore", "checkpoint"} <= current_rounds[0].operations.keys()
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.CaptureFixture[str]) -> None:
+    write_cost.compare_releases(clients=1, rounds=1, seconds=0.5, probe_count=2)
+    assert capsys.readouterr().out.count("0.4.0") == 2
 
 
 class _Lent:

@@ -13,10 +13,11 @@ from contextlib import ExitStack
 
 import httpx
 
+from statemachine.commands.cluster import ChangeSetting
 from tests.bench.cluster import single_adds
 from tests.bench.releases import CURRENT, alternate, measure_cpu_s, run_cluster, unpack_baseline
 from tests.bench.wire import closed_loop
-from tests.support.node_processes import NodeProcess
+from tests.support.node_processes import NodeProcess, TestCluster
 
 #: Number of runnable items whose assignment is timed, and the time between them.
 PROBE_COUNT, PROBE_INTERVAL_S = 30, 0.23
@@ -30,10 +31,10 @@ def measure_cpu_us_per_write(leader: NodeProcess, clients: int, seconds: float) 
 
 async def measure_assignment_delays_ms(leader: NodeProcess, count: int) -> list[int]:
     """Return the times from the addition of an item to the creation of its job, on the cluster clock."""
+    leader.propose(ChangeSetting("template/probe", '{"argv": ["sleep", "600"]}'))
     duration_s = count * PROBE_INTERVAL_S + 1
     writer = asyncio.create_task(closed_loop([leader.port], 1, duration_s, single_adds))
     async with httpx.AsyncClient(base_url=leader.url, timeout=30.0) as http:
-        (await http.put("/settings/template/probe", json={"argv": ["sleep", "600"]})).raise_for_status()
         for number in range(count):
             item = {"work_id": f"probe-{number}", "work_type": "probe", "template": "probe"}
             (await http.post("/work/add", json=item)).raise_for_status()
@@ -43,12 +44,17 @@ async def measure_assignment_delays_ms(leader: NodeProcess, count: int) -> list[
     return [view["job"]["granted_at_ms"] - view["work"]["created_at_ms"] for view in views]
 
 
+def _add_cpu_slots(cluster: TestCluster) -> None:
+    for node in cluster.nodes.values():
+        node.cpu_slots = PROBE_COUNT
+
+
 def compare_releases(clients: int, rounds: int, seconds: float, probe_count: int) -> None:
     with ExitStack() as stack:
         releases = stack.enter_context(unpack_baseline()), CURRENT
         leaders = {}
         for release in releases:
-            cluster = stack.enter_context(run_cluster(release, voters=3, followers=0, cpu_slots=PROBE_COUNT))
+            cluster = stack.enter_context(run_cluster(release, voters=3, followers=0, configure=_add_cpu_slots))
             leaders[release] = cluster.leader()
             measure_cpu_us_per_write(leaders[release], clients, seconds)  # Fills the queues of all work types.
         costs: dict[str, list[float]] = {release.name: [] for release in releases}
