@@ -79,12 +79,12 @@ export function collectAlerts() {
   return alerts;
 }
 
-/** Split advice before each clause that recommends a command, as the command line does. */
-const splitAdvice = (advice) => advice.split(/; (?=[^;`]*`ringrift-node )/).map((text, index) => (index ? capitalize(text) : capitalizeMessage(text)));
+/** Split advice before each clause that recommends a command. A program's own error stays as it is. */
+const splitAdvice = (advice, quotesProgram) => advice.split(/; (?=[^;`]*`ringrift-node )/).map((text, index) => (index ? capitalize(text) : quotesProgram ? text : capitalizeMessage(text)));
 
 const alertItem = ({ title, advice, critical, view, work }) => h("li", { class: critical ? "alert bad" : "alert" },
   toneIcon(critical ? "bad" : "warning"),
-  h("div", null, h("strong", null, withJobLinks(title)), advice && splitAdvice(advice).map((text) => h("p", { class: "advice" }, withJobLinks(text)))),
+  h("div", null, h("strong", null, withJobLinks(title)), advice && splitAdvice(advice, Boolean(work)).map((text) => h("p", { class: "advice" }, withJobLinks(text)))),
   h("div", { class: "actions" }, view && h("a", { class: "button", href: view[0] }, view[1]),
     work && hasScope("submit") && h("a", { class: "button", href: `#dismiss/${encodeURIComponent(work)}` }, "Dismiss …")));
 

@@ -68,7 +68,7 @@ function verdictCard(test) {
   const { sprt, review } = test;
   const faultFigure = (label, kind) => (review.faults ? [label, faultCounts(review.faults, kind), "first player / opponent"] : [label, "–", "not reported"]);
   return h("section", { id: "verdict", class: "card", "aria-label": "Verdict" },
-    h("p", { class: "lead" }, capitalizeMessage(summarize(test) || test.result), test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
+    h("p", { class: "lead" }, test.result === "cancelled" ? summarize(test) || "Cancelled" : capitalizeMessage(summarize(test) || test.result), test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
     reviewNotes(review),
     keyFigures([
       ["Won–drawn–lost", formatScore(test), [scoreBar(test), `${describeLength(test)} games`]],
