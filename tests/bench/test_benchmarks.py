@@ -9,7 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench import cluster, etcd, feed, gpu_feed_openspiel, heartbeats, large_files, releases, small_files, write_cost
+from tests.bench import (
+    cluster,
+    etcd,
+    feed,
+    gpu_feed_openspiel,
+    heartbeats,
+    large_files,
+    releases,
+    small_files,
+    write_cost,
+)
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
