@@ -49,6 +49,7 @@ INDEX_SOURCES: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(ModelIndexes().__dict__, ("models", "champion_periods", "standings", "gauntlets", "branches")),
     **dict.fromkeys(MatchIndexes().__dict__, ("matches",)),
     **dict.fromkeys(RentedMachineJobIndexes().__dict__, ("jobs",)),
+    "unbilled_machines": ("prices",),
     **{table: (table,) for table in ("usage", "speeds", "tokens", "pinned_templates")},
 }
 

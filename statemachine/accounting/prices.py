@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator
 from fractions import Fraction
+from itertools import takewhile
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -150,7 +151,10 @@ def _build_current_price_period(
 
 def _delete_expired_histories(txn: Txn, oldest_ms: int) -> None:
     """Delete the histories of machines that have been down for longer than their jobs are retained."""
-    last_periods = ((name, history.periods[-1]) for name, history in txn.prices.rows.items())
-    expired_names = [name for name, last in last_periods if not last.billed and last.since_ms < oldest_ms]
-    for name in sorted(expired_names):
-        txn.prices.delete(name)
+    indexed = takewhile(lambda entry: entry[0] < oldest_ms, txn.state.index.unbilled_machines)
+    # The index does not reflect the writes of the current command yet.
+    candidates = {name for _, name in indexed} | {name for table, name, _, _ in txn.undo if table is txn.prices}
+    for name in sorted(candidates):
+        history = txn.prices.get(name)
+        if history is not None and not history.periods[-1].billed and history.periods[-1].since_ms < oldest_ms:
+            txn.prices.delete(name)

@@ -20,10 +20,12 @@ from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.peers import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
+from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.figures import Speed, Usage
 from statemachine.schema.jobs import Job
+from statemachine.schema.prices import PriceHistory
 from statemachine.schema.tokens import Token
 from statemachine.settings.templates import Template
 
@@ -41,6 +43,8 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         self.tokens: dict[str, Token] = {}
         #: The decoded pinned templates by name.
         self.pinned_templates: dict[str, Template] = {}
+        #: The machines whose last price period is not billed, as (start of that period, name).
+        self.unbilled_machines: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The index update function for each table, called with (key, old row, new row) after a write. It returns
         #: whether the row's deadline may have moved earlier.
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
@@ -56,6 +60,7 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "usage": partial(update_row_in_index_by_config, self.usage),
             "speeds": partial(update_row_in_index_by_config, self.speeds),
             "branches": self._index_branch,
+            "prices": self._index_price_history,
             "tokens": self._index_token,
             "pinned_templates": self._index_pinned_template,
         }
@@ -63,6 +68,13 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
     def _index_pinned_template(self, key: str, old: PinnedTemplate | None, new: PinnedTemplate) -> bool:
         """Index a new pinned template. Pinned templates are never changed or deleted."""
         self.pinned_templates[key] = msgspec.json.decode(new.value, type=Template)
+        return False
+
+    def _index_price_history(self, key: str, old: PriceHistory | None, new: PriceHistory | None) -> bool:
+        if old is not None and not old.periods[-1].billed:
+            self.unbilled_machines.discard((old.periods[-1].since_ms, key))
+        if new is not None and not new.periods[-1].billed:
+            self.unbilled_machines.add((new.periods[-1].since_ms, key))
         return False
 
     def _update_job_indexes(self, key: str, old: Job | None, new: Job | None) -> bool:

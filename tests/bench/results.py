@@ -46,7 +46,7 @@ ROWS = (
     Row("in process, 64 in flight", "propose.64.per_s", "etcd.64.per_s", at_least=1.5, unit="/s"),
     Row("in process, 512 in flight", "propose.512.per_s", "etcd.512.per_s", at_least=4.0, unit="/s"),
     Row("HTTP, one client, one add, p50", "http.1.p50_ms", "etcd.1.p50_ms", at_most=2.0, unit="ms"),
-    Row("HTTP, 64 clients, single adds", "http.64.per_s", "etcd.64.per_s", at_least=0.5, unit="/s"),
+    Row("HTTP, 64 clients, single adds", "http.64.per_s", "etcd.64.per_s", at_least=0.6, unit="/s"),
     Row("HTTP, batches of 100, operations", "http.batch.ops_per_s", "etcd.512.per_s", at_least=6.0, unit="/s"),
     Row("full cycles, batches of 100", "http.batch.cycles_per_s", "postgres.cycles_per_s", at_least=1.2, unit="/s"),
     Row("failover after kill -9, median", "failover.kill.median_s", "etcd.kill.median_s", at_most=0.4, unit="s"),

@@ -218,7 +218,7 @@ def plain_indexes(index: Indexes) -> dict[str, Any]:
     for name, value in vars(index).items():
         if name in ("deadlines", "queued", "updaters", "classes", "rated", *plain):
             continue
-        if isinstance(value, set):
+        if isinstance(value, set | SortedTuples):
             plain[name] = sorted(value)
         else:
             plain[name] = {k: list(v) if isinstance(v, SortedTuples | dict) else v for k, v in value.items()}

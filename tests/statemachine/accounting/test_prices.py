@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import UserDict
+
 import pytest
 
 from statemachine import settings as st
@@ -89,6 +91,21 @@ def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypa
     monkeypatch.setattr(prices, "MAX_PERIODS", 2)
     cluster.apply_steps(machine(cents=4))
     assert [period.microcents for period in cluster.state.prices["a"].periods] == [3_000_000, 4_000_000]
+
+
+def test_a_new_machine_deletes_expired_histories_without_a_scan_of_all_machines():
+    class RowsWithoutIteration(UserDict):
+        def __iter__(self):
+            raise AssertionError("a scan per join takes quadratic time when a fleet joins")
+
+    retention = change_setting("retention", st.Retention(work_ms=5 * MINUTE))
+    cluster = given(RaiseFeatureLevel(4), retention, *map(join_node, ("a", "gone", "recent", "returned")))
+    cluster.advance_time(10 * MINUTE, beating=("a", "recent")).advance_time(4 * MINUTE, beating=("a",))
+    rows = cluster.machine._txn.prices.rows = RowsWithoutIteration()
+    rows.data = cluster.state.prices
+    cluster.apply_steps(join_node("returned", incarnation=2), join_node("new"))
+    assert sorted(cluster.state.prices) == ["a", "new", "recent", "returned"]
+    assert billed_flags(cluster, "recent") == [True, False]
 
 
 @pytest.mark.parametrize(
