@@ -41,7 +41,7 @@ class Referee:
     """Runs the referee in a directory in which `a/engine` and `b/engine` are the players."""
 
     directory: Path
-    library_dir: Path
+    modules_dir: Path
     backend_arguments: tuple[str, ...]
 
     @property
@@ -66,7 +66,7 @@ class Referee:
         command += ["--engine", "engine", "--tree-a", "a", "--tree-b", "b", "--book", "book", "--pgn", self.pgn.name]
         command += ["--tc", "nodes=100", *arguments]
         command += [f"--options-{side}={json.dumps(values)}" for side, values in options.items()]
-        environment = {**os.environ, "PYTHONPATH": str(self.library_dir), "PYTHONUNBUFFERED": ""}
+        environment = {**os.environ, "PYTHONPATH": str(self.modules_dir), "PYTHONUNBUFFERED": ""}
         return subprocess.Popen(
             command,
             cwd=self.directory,

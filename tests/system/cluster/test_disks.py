@@ -63,7 +63,8 @@ def why_not(node: NodeProcess, part: str) -> str:
 
     reason = wait_until(look, f"{part!r} from /ready")
     assert not any(word in reason for word in THROW_AWAY), reason
-    assert httpx.get(f"{node.url}/health").is_success
+    # A voter reports the error as soon as it halts, and is healthy again once the node waits for its disk.
+    wait_until(lambda: httpx.get(f"{node.url}/health").is_success, "a successful liveness probe")
     assert reason in node.log
     return reason
 
