@@ -2,12 +2,14 @@
 
 COMMIT/interface.json   what it offers to programs
 COMMIT/types.json       the types of the Python client, by module
+COMMIT/workloads.json   the public names that each module of the built-in workloads defines
 COMMIT/data.tar.xz      data directories of a voter `v1` and a follower `f1`, and a backup
 COMMIT/rows.json        the rows that they hold
 """
 
 from __future__ import annotations
 
+import ast
 import json
 import re
 import shutil
@@ -22,6 +24,7 @@ from typing import Any
 import httpx
 import msgspec
 
+import executors.workloads
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.tokens import CreateToken
@@ -51,6 +54,28 @@ def rows(directory: Path) -> Any:
     """All tables of a stopped node's data directory."""
     words = [*NODE, "state", "dump", "--json", "--data-dir", str(directory)]
     return json.loads(subprocess.run(words, check=True, capture_output=True).stdout)["tables"]
+
+
+def list_public_names(file: Path) -> list[str]:
+    """Return the functions, classes and variables without a leading underscore that a module defines."""
+    names: set[str] = set()
+    for statement in ast.parse(file.read_text()).body:
+        match statement:
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+                names.add(name)
+            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+                names.add(name)
+    return sorted(name for name in names if not name.startswith("_"))
+
+
+def record_workloads(into: Path) -> None:
+    package = Path(executors.workloads.__file__).parent
+    lines = []
+    for file in sorted(package.rglob("*.py")):
+        module = ".".join(file.relative_to(package).with_suffix("").parts).removesuffix(".__init__")
+        if not any(part.startswith("_") for part in module.split(".")):
+            lines.append(f" {json.dumps(module)}: {json.dumps(list_public_names(file))}")
+    (into / "workloads.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
 def record(into: Path) -> None:
@@ -84,6 +109,7 @@ def record(into: Path) -> None:
     used = sorted(f"{kind.__module__}:{kind.__name__}" for kind in types(taken=True) | types(taken=False))
     (into / "types.json").write_text(json.dumps(used, indent=1) + "\n")
     (into / "interface.json").write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
+    record_workloads(into)
 
 
 if __name__ == "__main__":

@@ -18,8 +18,8 @@ PACKAGE = workloads.__name__
 RECORDINGS = Path(__file__).parents[2] / "compat" / "released"
 #: for each module of release 0.3.0, the public names that it defined or imported from its siblings
 RELEASED: dict[str, list[str]] = json.loads((RECORDINGS / "8facab5/workloads.json").read_text())
-#: for each module of release 0.4.0, the public names that it defined
-DEFINED: dict[str, list[str]] = json.loads((RECORDINGS / "8a3e49f/workloads.json").read_text())
+#: the releases whose recordings list the public names that each module defined
+LATER_RELEASES = sorted({file.parent.name for file in RECORDINGS.glob("*/workloads.json")} - {"8facab5"})
 #: each statement leaves the imported names in the variable `names`
 IMPORTS = {
     "import": "import {package}.{module}; names = dir({package}.{module})",
@@ -42,10 +42,13 @@ def test_every_released_name_imports_in_every_form(module: str) -> None:
         assert set(RELEASED[module]) <= set(scope["names"]), form
 
 
-@pytest.mark.parametrize("module", DEFINED)
-def test_every_name_that_a_released_module_defined_still_exists(module: str) -> None:
-    imported = import_module(f"{PACKAGE}.{module}")
-    assert [name for name in DEFINED[module] if not hasattr(imported, name)] == []
+@pytest.mark.parametrize("release", LATER_RELEASES)
+def test_every_name_that_a_released_module_defined_still_exists(release: str) -> None:
+    missing = []
+    for module, names in json.loads((RECORDINGS / release / "workloads.json").read_text()).items():
+        imported = import_module(f"{PACKAGE}.{module}")
+        missing += [f"{module}.{name}" for name in names if not hasattr(imported, name)]
+    assert missing == []
 
 
 def test_a_graph_is_encoded_with_the_released_arguments() -> None:
