@@ -6,7 +6,7 @@ JOBS ?= 2
 SCENARIO ?=
 SECONDS ?= 15
 SEED ?= 1
-FROM ?= 8a3e49f
+FROM ?= 8e63233
 EXAMPLES ?= 100
 AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
