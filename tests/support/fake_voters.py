@@ -20,6 +20,7 @@ from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.entries import encode_entry
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.replica import CommittedProposal
 from statemachine.snapshot_format import build_header, freeze_state, write
@@ -36,8 +37,9 @@ class FakeSnapshotFile:
 class FakeVoter(MemoryReplica):
     """A voter that applies entries at once, keeps a feed window and writes snapshots. `follow` shares a log."""
 
-    def __init__(self, node_id: str, directory: Path, *, keep: int = 1000) -> None:
-        super().__init__(node_id)
+    def __init__(
+        self, node_id: str, directory: Path, *, keep: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL
+    ) -> None:
         self.directory = directory
         self.window = EntryBuffer(keep, 1 << 30)
         self.snapshots = 0
@@ -45,6 +47,8 @@ class FakeVoter(MemoryReplica):
         self.followers: list[FakeVoter] = []
         #: The number of Raft indexes without an application entry, as left by no-ops.
         self.gap = 0
+        # Last, because raising the level commits an entry to the log stream.
+        super().__init__(node_id, level=level)
 
     def commit(self, commands: Sequence[bytes]) -> CommittedProposal:
         self.proposed += commands

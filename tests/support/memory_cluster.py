@@ -12,6 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Done, Refused, Result
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal, NoLeader, OutcomeUnknown, ReadResult
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -37,9 +38,9 @@ QUICK = Timing(
 class MemoryCluster(MemoryReplica):
     """A replica for agents, with a real-time clock and heartbeats. Can simulate a disconnection and lost responses."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         started_s = time.monotonic()
-        super().__init__("memory", ("memory",), clock_ms=lambda: int((time.monotonic() - started_s) * 1000))
+        super().__init__("memory", ("memory",), lambda: int((time.monotonic() - started_s) * 1000), level)
         self.is_disconnected = False
         #: Number of upcoming proposals that take effect but raise OutcomeUnknown.
         self.responses_to_lose = 0

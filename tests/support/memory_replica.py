@@ -11,8 +11,10 @@ from dataclasses import replace
 from typing import TypeVar
 
 from statemachine.commands import Command, encode_command
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.entries import encode_entry
 from statemachine.errors import Rejected
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.replica import (
     CommittedProposal,
@@ -39,7 +41,11 @@ class MemoryReplica:
     """
 
     def __init__(
-        self, node_id: str = "a", voters: tuple[str, ...] = ("a", "b", "c"), clock_ms: Callable[[], int] = lambda: 0
+        self,
+        node_id: str = "a",
+        voters: tuple[str, ...] = ("a", "b", "c"),
+        clock_ms: Callable[[], int] = lambda: 0,
+        level: int = SUPPORTED_FEATURE_LEVEL,
     ) -> None:
         self.machine = StateMachine()
         self.proposed: list[bytes] = []
@@ -64,6 +70,9 @@ class MemoryReplica:
         self._clock_ms = clock_ms
         self._elapsed_ms = 0
         self._grown: asyncio.Event | None = None
+        if level > BASE_LEVEL:
+            self.commit_commands(RaiseFeatureLevel(level))
+            self.proposed.clear()
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         if self.proposal_error is not None:

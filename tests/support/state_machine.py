@@ -17,12 +17,13 @@ from typing import Any
 import msgspec
 
 from statemachine.commands import Command, encode_command
-from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Code, Done, Rejected, Result
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Job
 from statemachine.settings import codec as settings_codec
@@ -57,7 +58,7 @@ def rows_digest(state: State) -> str:
 class StateMachineCluster:
     """A state machine with a log, a simulated leader that timestamps entries, and the most recent results."""
 
-    def __init__(self, clock_ms: int = 1_000) -> None:
+    def __init__(self, clock_ms: int = 1_000, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         self.machine = StateMachine()
         self.term = 1
         self.elapsed_ms = 0
@@ -65,7 +66,7 @@ class StateMachineCluster:
         #: every applied entry as (index, term, bytes)
         self.log: list[tuple[int, int, bytes]] = []
         self.results: list[Result] = []
-        self.apply()
+        self.apply(*([RaiseFeatureLevel(level)] if level > BASE_LEVEL else []))
         self.advance_time(clock_ms)
 
     @property
@@ -180,9 +181,9 @@ class StateMachineCluster:
         return twin
 
 
-def given(*steps: Step) -> StateMachineCluster:
-    """Return a cluster in which these steps have succeeded."""
-    cluster = StateMachineCluster()
+def given(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    """Return a cluster in which these steps have succeeded. Only a test of an earlier level passes `level`."""
+    cluster = StateMachineCluster(level=level)
     cluster.apply_steps(*steps)
     return cluster
 
@@ -197,6 +198,7 @@ def digest_of(name: str) -> str:
 
 def build_peer_facts(slots: int = 4, gpus: int = 0, **more: Any) -> PeerFacts:
     cards = tuple(Gpu(uuid=f"gpu{n}", name="L4", memory_bytes=24 * 2**30) for n in range(gpus))
+    more.setdefault("feature_level", SUPPORTED_FEATURE_LEVEL)
     return PeerFacts(cpu_cores=slots, cpu_slots=slots, ram_bytes=64 * 2**30, gpus=cards, **more)
 
 
