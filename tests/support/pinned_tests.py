@@ -7,9 +7,9 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from statemachine.commands import Command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.plans import ConditionOverrides, StartPlan3
 from statemachine.evaluation.conditions import NO_OVERRIDES
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import Stage
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
@@ -45,12 +45,10 @@ def change_evaluation(**params: str) -> Callable[[StateMachineCluster], Command]
     return build_change
 
 
-def given_project(level: int = 5) -> StateMachineCluster:
+def given_project(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with the node `a`, whose evaluations run version `OLD` with the parameter tc=10."""
-    cluster = given(RaiseFeatureLevel(level), define_game_config())
-    cluster.apply_steps(
-        join_node("a", feature_level=5), define_project(OLD, NEW), define_referee(), change_evaluation(tc="10")
-    )
+    cluster = given(define_game_config(), level=level)
+    cluster.apply_steps(join_node("a"), define_project(OLD, NEW), define_referee(), change_evaluation(tc="10"))
     return cluster
 
 
