@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import ssl
 from collections.abc import Generator, Iterator
 from functools import cache, wraps
@@ -13,7 +12,7 @@ from typing import Any
 
 import pytest
 
-pytest_plugins = ["pytester", "tests.support.selection"]
+pytest_plugins = ["pytester", "tests.support.isolation.plugin", "tests.support.selection"]
 
 #: The slowest tests: multi-process clusters and simulations of hours of virtual time.
 LONGEST = ("tests/system/", "tests/simulation/", "tests/compat/")
@@ -49,14 +48,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
 
         pyfuncitem.obj = limited
     return (yield)
-
-
-@pytest.fixture(autouse=True, scope="session")
-def no_own_cluster() -> Iterator[None]:
-    """Prevent commands from connecting to the cluster of the user who runs the tests."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RINGRIFT_HOME", os.devnull)
-        yield
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -109,7 +109,7 @@ class Reader(Terminal):
         wait_until(lambda: "event=node_started" in log_file.read_text(), f"the start of `{command}`", TIMEOUT_S)
 
     def _install_from_index(self, command: str) -> None:
-        """Run pip with the network, the configuration and the cache of the user who runs the tests."""
+        """Run pip with the network and the package index of the user who runs the tests."""
         assert "VIRTUAL_ENV" in self.variables, "the page must activate a virtual environment before it installs"
         variables = {**os.environ, "PATH": self.variables["PATH"]}
         subprocess.run(shlex.split(command, comments=True), cwd=self.variables["PWD"], env=variables, check=True)

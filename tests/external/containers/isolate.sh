@@ -98,6 +98,7 @@ if [ "$1" = --host-network ]; then
     shift
 else
     export RUNTIME_TESTS_NETWORK=own
+    export PORT_GUARD_PORTS= # All ports of the new network namespace belong to the tests.
     namespaces+=(--net)
 fi
 [ "$(id -u)" = 0 ] || fail "these tests need root, for namespaces"

@@ -10,6 +10,7 @@ for program in unshare ip munged slurmctld slurmd sbatch sshd ssh cc; do
 done
 [ "$(id -u)" = 0 ] || { echo "the Slurm tests need root, for namespaces" >&2; exit 1; }
 # With only a loopback address, getaddrinfo fails in the daemons. The shell stays as PID 1 to reap orphans.
+export PORT_GUARD_PORTS= # All ports of the new network namespace belong to the tests.
 PATH="$PATH:/usr/sbin" SLURM_TESTS_ISOLATED=1 exec unshare --net --pid --uts --fork --mount-proc --kill-child bash -ec '
     hostname localhost
     ip link set lo up

@@ -16,6 +16,7 @@ import socket
 import sys
 import sysconfig
 import time
+from contextlib import suppress
 
 LINUX_ONLY = {
     os: """O_DIRECT O_NOATIME O_PATH O_TMPFILE copy_file_range eventfd fdatasync getrandom getxattr listxattr
@@ -72,3 +73,9 @@ os.fsync = lambda descriptor: sync("fsync", descriptor)
 platform.system = lambda: "Darwin"
 ctypes.CDLL.sysctlbyname = lambda *_: -1
 sys.addaudithook(hide_kernel_files)
+
+# Python loads only the first sitecustomize module on its path, so this module hides that of the test isolation.
+with suppress(ImportError):
+    from port_guard import install_port_guard
+
+    install_port_guard()

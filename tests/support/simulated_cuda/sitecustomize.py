@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
@@ -44,3 +44,9 @@ class _TorchFinder:
 
 
 sys.meta_path.insert(0, _TorchFinder())
+
+# Python loads only the first sitecustomize module on its path, so this module hides that of the test isolation.
+with suppress(ImportError):
+    from port_guard import install_port_guard
+
+    install_port_guard()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.support.node_processes import TestCluster
 
-MACOS = {"PYTHONPATH": str(Path(__file__).parents[2] / "support" / "macos")}
+MACOS = {"PYTHONPATH": f"{Path(__file__).parents[2]}/support/macos:{os.environ['PYTHONPATH']}"}
 
 
 def python(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
