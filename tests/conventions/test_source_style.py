@@ -55,7 +55,7 @@ def find_conditional_iterables(module: ast.Module) -> Iterator[int]:
 def find_asyncio_wait_for(module: ast.Module) -> Iterator[int]:
     """Yield the line of each use of `asyncio.wait_for`."""
     for node in ast.walk(module):
-        if isinstance(node, ast.Attribute) and ast.unparse(node) == "asyncio.wait_for":
+        if isinstance(node, ast.Attribute) and node.attr == "wait_for" and ast.unparse(node.value) == "asyncio":
             yield node.lineno
 
 

@@ -52,6 +52,7 @@ def all_games(node: NodeProcess) -> int:
     return sum(t["games"] for t in node.get("/status")["totals"].values())
 
 
+@pytest.mark.smoke
 def test_acknowledged_work_survives_the_death_of_the_leader_and_counts_once(cluster: TestCluster) -> None:
     follower = cluster.nodes["f1"]
     before = all_games(follower)
@@ -109,6 +110,7 @@ def _ended(node: NodeProcess) -> dict[str, Any] | None:
     return seen if seen["status"] != "running" else None
 
 
+@pytest.mark.smoke
 def test_a_job_outlives_its_node_process_and_is_adopted(cluster: TestCluster, tmp_path: Path) -> None:
     node = cluster.nodes["f1"]
     add(node, "adopted", games=30, release=tmp_path / "release")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from click.testing import CliRunner
 
 from executors.machine.gpu.health import GpuTelemetry
@@ -21,6 +22,7 @@ from tests.system.dashboard.page import Page
 GIB = 1 << 30
 
 
+@pytest.mark.smoke
 def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, replica: MemoryReplica) -> None:
     node_id = replica.status().node_id
     gpu = Gpu("GPU-7", "L4", 24 * GIB)
