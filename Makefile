@@ -23,8 +23,8 @@ export OMP_NUM_THREADS ?= 1
 unexport PYTHONDONTWRITEBYTECODE
 
 ARGS ?=
-ONLY ?=
-SKIP ?=
+# Tests also wait, so two cores need more than two workers. A file stays on one worker, because its tests share fixtures.
+SUITE := $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5
 MERMAID := 12.4.1
 # The areas that most changes touch and that finish in seconds.
 QUICK := tests/statemachine tests/docs/snapshots tests/docs/test_architecture.py \
@@ -39,7 +39,16 @@ demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promoti
 	@echo "== ringrift-node demo $(ARGS)"
 	@$(BIN)/ringrift-node demo $(ARGS)
 
-test: lint-and-statemachine test-suite ## run the linters, the type checker and the test suite, as CI does
+test: $(STAMP) ## run the linters, the type checker and the test suite
+	@$(MAKE) --no-print-directory --jobs 2 lint test-suite; status=$$?; \
+		echo "== user and system CPU time, of this shell and of the checks"; times; exit $$status
+
+test-system: $(STAMP) ## run the tests with clusters of real processes, SSH servers and a browser
+	$(SUITE) -n 4 --suite test-system
+
+test-statemachine: $(STAMP) ## check that the tests of the state machine take all its branches
+	$(BIN)/coverage run -m pytest -q -m 'not many_cases' tests/statemachine
+	$(BIN)/coverage report --fail-under=100
 
 quick: $(STAMP) ## run ruff and the fastest tests
 	$(BIN)/ruff check .
@@ -65,29 +74,19 @@ docs: .venv-docs/bin/zensical docs/assets/mermaid.min.js ## build the manual as 
 	.venv-docs/bin/zensical build --clean --strict
 	@echo "== view it with: $(PYTHON) -m http.server --bind 127.0.0.1 --directory site"
 
-long-checks: $(STAMP) ## run every long check that this machine can run, and print a summary (ONLY="test-chaos simulate-raft" SKIP="test-openspiel")
-	@$(BIN)/python -m tests.support.long_checks $(ONLY) $(addprefix --skip ,$(SKIP))
+release-check: $(STAMP) ## run or resume all checks that a commit must pass before its release; needs root
+	@exec $(BIN)/python -m tests.support.release_check
 
 bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)
 
 clean: ## remove the virtual environments, caches and demo data
 	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage site \
-		.long-checks .pictures
+		.release-check .pictures
 
-# The parts of make test. The linters use one core, so the state machine tests run beside them.
-lint-and-statemachine: $(STAMP)
-	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint test-statemachine
-
-test-statemachine: $(STAMP)
-	@echo "== tests of the state machine, with their branch coverage"
-	$(BIN)/coverage run -m pytest -q -m 'not many_cases' tests/statemachine
-	$(BIN)/coverage report --fail-under=100
-	$(BIN)/python -m pytest -q -m many_cases tests/statemachine
-
+# The part of make test that runs beside the linters.
 test-suite: $(STAMP)
-	@echo "== tests"
-	@$(BIN)/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder -q --ignore=tests/statemachine
+	$(SUITE) -n 3 --suite test
 
 $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 	@echo "== installing into $(VENV) (once; torch is the large part)"

@@ -1,4 +1,5 @@
-# The targets that are too slow for make test. The Makefile includes this file, and make long-checks runs its checks.
+# The targets that are too slow for make test. The Makefile includes this file.
+# tests/support/release_check/catalog.py selects the targets of make release-check.
 
 SEEDS ?= 40
 FIRST_SEED ?= 0
@@ -8,21 +9,25 @@ SECONDS ?= 15
 SEED ?= 1
 FROM ?= 8e63233
 EXAMPLES ?= 100
+REPEAT ?= 20
+LOAD ?= 2
 AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
+# Runs a module with the isolation that pytest gives to tests.
+ISOLATED := $(BIN)/python -m tests.support.isolation
+WORKERS = $(if $(filter-out 1,$(JOBS)),-n $(JOBS) --dist loadfile)
+LONG_PYTEST := $(BIN)/python -m pytest -q --durations 20 --durations-min 5
 # Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
-LONG_TESTS = $(if $(ARGS),,$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --long $@)
+LONG_TESTS = $(if $(ARGS),,$(LONG_PYTEST) $(WORKERS) --long $@)
 
 ##@ Simulations in virtual time
 
-simulate-raft: $(STAMP) ## simulate consensus and replication under injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
+simulate-raft: $(STAMP) ## simulate consensus and replication under faults, and without each pysyncobj workaround (SEEDS=1000 FIRST_SEED=0 JOBS=2)
 	$(BIN)/python -m tests.simulation.raft --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.simulation.raft --proof)
 	$(LONG_TESTS)
-
-simulate-pysyncobj-bugs: $(STAMP) ## disable each pysyncobj workaround in turn and print the first seed that fails
-	$(BIN)/python -m tests.simulation.raft --proof --seeds $(SEEDS) --first-seed 1
 
 simulate-cluster: $(STAMP) ## simulate all features together under faults (SEEDS=100 FIRST_SEED=0 JOBS=2 ARGS="--hours 12")
 	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
@@ -37,44 +42,37 @@ simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequentia
 
 ##@ Real processes under faults
 
-test-chaos: $(STAMP) ## run 500 jobs while killing nodes, disks, shims and jobs, then train with state through faults (SEED=1 ARGS="--jobs 500")
-	$(BIN)/python -m tests.system.chaos --seed $(SEED) $(ARGS)
-	$(if $(ARGS),,$(BIN)/python -m tests.system.chaos.training --seed $(SEED))
+test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers through kills, full disks, slow links and NAT (SEED=1 ARGS="--jobs 500")
+	$(ISOLATED) tests.system.chaos --seed $(SEED) $(ARGS)
+	$(if $(ARGS),,$(ISOLATED) tests.system.chaos.training --seed $(SEED))
 	$(LONG_TESTS)
 
 test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
-	$(BIN)/python -m tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
+	$(ISOLATED) tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
 
-test-nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
-	$(BIN)/python -m pytest -q tests/system/cluster/test_nat.py
-	$(LONG_TESTS)
-
-test-voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
-	$(BIN)/python -m pytest -q --long test-voters tests/system/cluster
-
-test-gangs: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
-	$(BIN)/python -m pytest -q --long test-gangs tests/system/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
+# Each busy loop ends with the shell of the recipe.
+test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop at the first failure (REPEAT=20 LOAD=2)
+	@for process in $$(seq $(LOAD)); do while kill -0 $$$$ 2>/dev/null; do :; done & done; \
+		for round in $$(seq $(REPEAT)); do \
+			echo "== round $$round of $(REPEAT)"; \
+			$(BIN)/python -m pytest -q $(WORKERS) tests/executors/agent $(ARGS) || exit; \
+		done
 
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
-	$(BIN)/python -m pytest -q -s --long test-fleet-lifecycle tests/system/cluster/test_fleet.py \
-		tests/system/cluster/test_fleet_interruptions.py tests/system/cluster/test_fleet_lifecycle.py \
-		tests/ringrift_cluster/fleet tests/ringrift_cluster/cli/commands/fleet
+	$(LONG_TESTS)
 
 test-upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
-	$(BIN)/python -m tests.compat.upgrade $(FROM)
+	$(ISOLATED) tests.compat.upgrade $(FROM)
 	$(LONG_TESTS)
 
 ##@ Longer versions of the test suite
 
-test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts and more seeds
+test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts, more seeds and the benchmark programs
 	$(LONG_TESTS)
 
 test-fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)
-	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/system/cluster/test_schema.py \
-		tests/ringrift_cluster/raft/test_hostile_peers.py \
-		tests/ringrift_cluster/raft/test_connection_floods.py tests/ringrift_cluster/connections/test_limits.py
-	$(LONG_TESTS)
+	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) $(LONG_TESTS)
 
 test-gpu: $(STAMP) ## run training, nodes and planted faults on simulated GPUs; uses no real GPU
 	$(LONG_TESTS)
@@ -90,20 +88,12 @@ $(VENV)/axe/package/axe.min.js:
 	cd $(VENV)/axe && tar -xzf "$$(npm pack --silent axe-core@$(AXE))" package/axe.min.js
 
 test-tutorials: $(STAMP) ## follow the tutorials and the README as written, in namespaces; needs root (ARGS="-s -k fleet" shows one)
-	$(BIN)/python -m pytest -q --long test-tutorials tests/docs/tutorials $(ARGS)
-
-test-coverage: $(STAMP) ## measure the branch coverage of the agent and Raft tests
-	$(BIN)/coverage run --source=executors/agent,ringrift_cluster/raft -m pytest -q tests/executors tests/ringrift_cluster/raft \
-		--ignore=tests/executors/workloads
-	$(BIN)/coverage report --fail-under=90
-
-test-benchmarks: $(STAMP) ## test that the benchmark programs run, without measuring anything
-	$(LONG_TESTS)
+	$(LONG_PYTEST) --long test-tutorials tests/docs/tutorials $(ARGS)
 
 ##@ Outside software
 
 test-ringrift: $(STAMP) ## run the shipped templates against a RingRift checkout (CHECKOUT=DIRECTORY SCRIPTS_PYTHON=INTERPRETER)
-	$(BIN)/python -m tests.external.ringrift $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
+	$(ISOLATED) tests.external.ringrift $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
 
 # KataGo's shuffler needs an older NumPy, so its scripts get an environment that shares all other packages with ours.
 .cache/katago/ready: | $(STAMP)
@@ -115,18 +105,18 @@ test-ringrift: $(STAMP) ## run the shipped templates against a RingRift checkout
 	@touch $@
 
 test-katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micromamba (CHECKOUT=DIRECTORY of KataGo v1.16.4)
-	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
+	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(ISOLATED) tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
 
 test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; needs Debian's gnugo and grhino, and takes up to an hour (ARGS="othello --minutes 5" learns one)
 	$(LONG_TESTS)
-	$(BIN)/python -m tests.bench.openspiel $(ARGS)
-	$(if $(ARGS),,$(BIN)/python -m tests.bench.network_growth)
+	$(ISOLATED) tests.bench.openspiel $(ARGS)
+	$(if $(ARGS),,$(ISOLATED) tests.bench.network_growth)
 
-test-gtp: $(STAMP) ## play Go and Othello over GTP; needs Debian's gnugo and grhino
+test-engines: $(STAMP) ## play against GTP and UCI engines; needs Debian's gnugo, grhino and stockfish, and downloads python-chess
 	$(LONG_TESTS)
 
-test-uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
-	$(BIN)/python -m pytest -q --long test-uci tests/external/test_uci_example.py tests/external/uci
+test-fastchess: $(STAMP) ## test the example for UCI engines with a build of fastchess (FASTCHESS=PROGRAM)
+	$(LONG_TESTS)
 
 test-trainers: $(STAMP) ## compare the recorded losses with those of real trainers, and run the recipes for Weights & Biases
 	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6' 'wandb>=0.32,<1'
@@ -166,7 +156,7 @@ test-openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generat
 ##@ Platforms and dependency versions
 
 test-python-versions: $(STAMP) ## run a node and jobs on the oldest and newest supported Python; downloads with micromamba
-	$(BIN)/python -m tests.external.interpreters $(ARGS)
+	$(ISOLATED) tests.external.interpreters $(ARGS)
 
 test-old-python: $(STAMP) ## test fleet install on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
 	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long test-old-python tests/external/test_old_python.py

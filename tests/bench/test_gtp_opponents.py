@@ -1,4 +1,4 @@
-"""The matches against GRhino and GNU Go. The tests that run these engines belong to `make test-gtp`."""
+"""The matches against GRhino and GNU Go. The tests that run these engines belong to `make test-engines`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_an_impossible_match_is_refused(rules: str, level: int, count: int) -> N
         play_match(game, Random(game, np.random.default_rng(0)), level, count)
 
 
-@pytest.mark.long("test-gtp")
+@pytest.mark.long("test-engines")
 def test_openings_are_distinct_have_no_pass_and_get_longer_when_they_run_out() -> None:
     game = OpenSpielGame("bench", "go(board_size=3)")
     histories = [tuple(position.history()) for position in deal_openings(game, 12, 1, 0).states]
@@ -39,7 +39,7 @@ def test_openings_are_distinct_have_no_pass_and_get_longer_when_they_run_out() -
     assert all(len(history) == 2 and game.cells not in history for history in histories)
 
 
-@pytest.mark.long("test-gtp")
+@pytest.mark.long("test-engines")
 @pytest.mark.parametrize(("rules", "pair_count"), [("othello", 3), ("go(board_size=7)", 1)])
 def test_the_engine_beats_random_play(rules: str, pair_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gtp_opponents, "CONCURRENT_GAMES", 4)
@@ -48,7 +48,7 @@ def test_the_engine_beats_random_play(rules: str, pair_count: int, monkeypatch: 
     assert result.pairs == ((0, 0),) * pair_count
 
 
-@pytest.mark.long("test-gtp")
+@pytest.mark.long("test-engines")
 def test_grhino_leaves_the_main_line_of_its_opening_book() -> None:
     opponent, opening = Grhino(), OpenSpielGame("bench", "othello").start(1).states[0]
     for move in ["f5", "d6", "c3", "d3", "c4"]:
@@ -57,7 +57,7 @@ def test_grhino_leaves_the_main_line_of_its_opening_book() -> None:
         assert OpponentGame(opponent, client, opening).request_move() != opening.string_to_action("f4")
 
 
-@pytest.mark.long("test-gtp")
+@pytest.mark.long("test-engines")
 def test_gnu_go_counts_with_the_komi_of_the_game() -> None:
     game = OpenSpielGame("bench", "go(board_size=5,komi=30.5)")
     result = play_match(game, Random(game, np.random.default_rng(0)), 1, 2)
@@ -65,7 +65,7 @@ def test_gnu_go_counts_with_the_komi_of_the_game() -> None:
     assert set(result.remarks) <= {"ended at the move limit"}
 
 
-@pytest.mark.long("test-gtp")
+@pytest.mark.long("test-engines")
 def test_disagreements_about_a_move_or_the_final_board_are_reported() -> None:
     opponent, opening = GnuGo(), OpenSpielGame("bench", "go(board_size=5)").start(1).states[0]
     with GtpClient(opponent.build_command(opening, 1, 0)) as client:

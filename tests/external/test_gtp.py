@@ -1,4 +1,4 @@
-"""The GTP program against GNU Go and GRhino, and under OpenSpiel's GTP controller. Run `make test-gtp`."""
+"""The GTP program against GNU Go and GRhino, and under OpenSpiel's GTP controller. Run `make test-engines`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.executors.workloads.gtp.sessions import Session
 from tests.support.gtp_client import GNU_GO, GRHINO, GtpClient, GtpError
 from tests.support.model_files import write_random_model
 
-pytestmark = pytest.mark.long("test-gtp")
+pytestmark = pytest.mark.long("test-engines")
 GNU_GO_COMMAND = (GNU_GO, "--mode=gtp", "--level=1", "--seed=1", "--chinese-rules", "--positional-superko")
 
 

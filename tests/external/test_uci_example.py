@@ -1,4 +1,4 @@
-"""The example project for UCI engines, on a real node with Debian's Stockfish. Run `make test-uci`."""
+"""The example project for UCI engines, on a real node with Debian's Stockfish. Run `make test-engines`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.ringrift_cluster.projects.test_checkout_files import git
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("test-uci")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-engines")]
 
 #: Stockfish with a skill level that is fixed at build time.
 WRAPPER = f'#!/bin/bash\nexec {STOCKFISH} < <(echo "setoption name Skill Level value LEVEL"; cat)\n'

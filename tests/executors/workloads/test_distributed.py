@@ -32,7 +32,7 @@ def test_a_process_with_an_unusable_gpu_fails_before_it_waits_for_the_others(mon
         distributed.join("auto")
 
 
-@pytest.mark.long("test-gangs")
+@pytest.mark.long("test-slow")
 def test_two_processes_stop_together_and_resume_to_the_loss_of_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

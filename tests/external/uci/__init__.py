@@ -1,1 +1,1 @@
-"""Checks the referee of the UCI example; see `make test-uci`."""
+"""Checks the referee of the UCI example; see `make test-engines`."""

@@ -1,4 +1,4 @@
-"""The UCI example's opening books. Run `make test-uci`."""
+"""The UCI example's opening books. Run `make test-engines`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pytest
 from tests.external.uci.example import EXAMPLE
 from tests.support.messages import raises_with
 
-pytestmark = pytest.mark.long("test-uci")
+pytestmark = pytest.mark.long("test-engines")
 
 ENDGAME = "8/8/2k5/8/8/4K3/7R/8 w - -"
 CHESS960 = "rkrnnbbq/pppppppp/8/8/8/8/PPPPPPPP/RKRNNBBQ w"

@@ -1,4 +1,4 @@
-"""The UCI example's referee, alone and with fastchess, against Stockfish and scripted engines. Run `make test-uci`."""
+"""The UCI example's referee, alone and with fastchess, against Stockfish and scripted engines."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pytest
 from tests.external.uci.example import EXAMPLE, FASTCHESS, STOCKFISH, needs_fastchess, read_tags
 from tests.support.messages import mentions
 
-pytestmark = pytest.mark.long("test-uci")
+pytestmark = pytest.mark.long("test-engines")
 
 SUMMARY = re.compile(tomllib.loads((EXAMPLE / "ringrift.toml").read_text())["evaluation"]["summary"])
 #: Stockfish, except that FAULT replaces the first search of the games in FAULTY_GAMES. Logs the commands it receives.

@@ -10,7 +10,7 @@ import pytest
 
 from executors.engines.positions import describe_game_result, parse_game_positions
 
-pytestmark = pytest.mark.long("test-uci")
+pytestmark = pytest.mark.long("test-engines")
 
 PGN = """[White "new"]
 [Black "old"]

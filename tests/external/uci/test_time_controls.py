@@ -1,4 +1,4 @@
-"""The UCI example's time controls. Run `make test-uci`."""
+"""The UCI example's time controls. Run `make test-engines`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.messages import raises_with
 
-pytestmark = pytest.mark.long("test-uci")
+pytestmark = pytest.mark.long("test-engines")
 
 
 @pytest.fixture

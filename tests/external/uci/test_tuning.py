@@ -15,7 +15,7 @@ from tests.external.uci.example import EXAMPLE
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("test-uci")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-engines")]
 
 
 def test_a_search_finds_that_stockfish_is_stronger_at_a_higher_skill_level(tmp_path: Path) -> None:

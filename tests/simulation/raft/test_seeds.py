@@ -67,15 +67,6 @@ def test_same_seed_gives_the_same_run():
     assert one[2:] == other[2:] != []
 
 
-# A two-second run detects each of these disabled corrections. `make simulate-pysyncobj-bugs` covers all.
-@LONG
-@pytest.mark.parametrize("correction", ["G7", "G3", "G14-restart"])
-def test_disabled_correction_is_detected(correction):
-    ran = simulate("--proof", "--disable", correction, "--seeds", "3")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert [line.split()[0] for line in ran.stdout.splitlines()[1:]] == [correction]
-
-
 def test_each_correction_is_shown_by_runs_or_by_messages():
     shown = {name.partition("-")[0] for name in (*SWITCHES, *BY_MESSAGES)}
     assert shown == {f"G{number}" for number in range(1, 17)}

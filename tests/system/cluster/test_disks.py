@@ -113,7 +113,7 @@ def test_a_voter_whose_disk_fills_up_while_it_writes_keeps_what_it_acknowledged(
     assert has(voter, "kept", "later")
 
 
-@pytest.mark.long("test-voters")
+@pytest.mark.long("test-chaos")
 def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess) -> None:
     voter.start()
     wait_until(lambda: is_ready(voter), "the voter")
@@ -154,7 +154,7 @@ def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_pa
             cluster.stop()
 
 
-@pytest.mark.long("test-voters")
+@pytest.mark.long("test-chaos")
 def test_voter_waits_for_permission_to_access_its_journal(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     voter = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, tmp_path, "voter", 1)

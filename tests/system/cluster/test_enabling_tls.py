@@ -47,7 +47,7 @@ def restart(cluster: TestCluster, name: str, **changes: object) -> NodeProcess:
     return node
 
 
-@pytest.mark.long("test-voters")
+@pytest.mark.long("test-chaos")
 def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: TestCluster, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "pki")
     trust = client_context(authority.ca)

@@ -20,7 +20,7 @@ from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import wait_until
 from tests.system.nemesis.credentials import Credentials
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("test-voters")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-chaos")]
 
 
 class Workstation:

@@ -1,4 +1,4 @@
-"""Gangs on two real nodes, which train with torchrun over Gloo on loopback. `make test-gangs` runs these tests."""
+"""Gangs on two real nodes, which train with torchrun over Gloo on loopback. `make test-chaos` runs these tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("test-gangs")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-chaos")]
 
 STAND_INS = Path(__file__).parents[2] / "executors" / "stand_ins"
 GAME = "connect4_2p"

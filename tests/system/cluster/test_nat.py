@@ -174,6 +174,7 @@ def hidden(folder: Path) -> Iterator[HiddenCluster]:
             made.stop()
 
 
+@pytest.mark.smoke
 def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(tmp_path: Path) -> None:
     cluster = HiddenCluster(tmp_path, credentials=Credentials(tmp_path))
     try:
@@ -184,7 +185,7 @@ def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(t
         cluster.stop()
 
 
-@pytest.mark.long("test-nat")
+@pytest.mark.long("test-chaos")
 def test_follower_behind_nat_is_reached_through_its_tunnel(tmp_path: Path) -> None:
     if why := missing():
         pytest.skip(f"unsupported here: {why}")

@@ -79,7 +79,7 @@ def test_a_follower_becomes_a_voter_and_the_leader_a_follower_under_load(grown: 
     assert not load.failures
 
 
-@pytest.mark.long("test-voters")
+@pytest.mark.long("test-chaos")
 def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(grown: TestCluster) -> None:
     alive_in_the_log(grown, "f1", "f2")
     urls = [n.url for n in grown.nodes.values()]

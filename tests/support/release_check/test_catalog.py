@@ -1,4 +1,4 @@
-"""`make long-checks` covers every long make target and every test with the marker `long`."""
+"""Every long make target is in the release check or is left out on purpose, and every long test has a target."""
 
 from __future__ import annotations
 
@@ -9,10 +9,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.long_checks.catalog import CHECKS, MAKEFILES, OTHER_TARGETS, ROOT, require_programs, require_root
+from tests.support.release_check.catalog import (
+    CHECK_VARIABLES,
+    MAKEFILES,
+    OTHER_TARGETS,
+    ROOT,
+    SEPARATE_CHECKS,
+    build_release_plan,
+    require_programs,
+    require_root,
+)
 
 RULE = re.compile(r"^([a-z][a-z0-9_-]*):(?!=).*\n((?:\t.*\n)*)", re.MULTILINE)
 RECIPES = dict(RULE.findall("".join(file.read_text() for file in MAKEFILES).replace("\\\n", " ")))
+RELEASE_TARGETS = [check.name for lane in build_release_plan("0" * 40).lanes for check in lane]
 MARKER = re.compile(r"\bmark\.long\(([^)]*)\)")
 
 
@@ -23,11 +33,32 @@ def runs_marked_tests(target: str, recipe: str, file: Path) -> bool:
 
 
 def test_every_make_target_is_classified_once() -> None:
-    assert sorted([*(check.target for check in CHECKS), *OTHER_TARGETS]) == sorted(RECIPES)
+    assert sorted([*RELEASE_TARGETS, *SEPARATE_CHECKS, *OTHER_TARGETS]) == sorted(RECIPES)
+
+
+def test_every_variable_that_the_release_check_sets_reaches_its_recipe() -> None:
+    definitions = MAKEFILES[1].read_text()
+    assert set(re.findall(r"^(\w+) \?=", definitions, re.MULTILINE)) <= set(CHECK_VARIABLES)
+    for check in build_release_plan("0" * 40).checks:
+        for assignment in check.command[2:]:
+            recipe = re.sub(r"\$\((LONG_TESTS|WORKERS)\)", "$(JOBS)", RECIPES[check.name])
+            assert f"$({assignment.partition('=')[0]})" in recipe, check
+
+
+def test_the_commit_determines_the_seeds() -> None:
+    def list_commands(commit: str) -> list[tuple[str, ...]]:
+        return [check.command for check in build_release_plan(commit).checks]
+
+    assert list_commands("a" * 40) == list_commands("a" * 40) != list_commands("b" * 40)
+
+
+def test_checks_that_start_nodes_without_pytest_are_isolated() -> None:
+    for target in (*RELEASE_TARGETS, *SEPARATE_CHECKS):
+        assert not re.findall(r"-m tests\.(?!simulation)\S+", RECIPES[target]), f"use $(ISOLATED) in {target}"
 
 
 def test_a_check_runs_every_marked_test() -> None:
-    recipes = {check.target: RECIPES[check.target] for check in CHECKS}
+    recipes = {target: RECIPES[target] for target in (*RELEASE_TARGETS, *SEPARATE_CHECKS)}
     markers = {
         (argument.strip('"'), file.relative_to(ROOT))
         for file in (ROOT / "tests").rglob("*.py")

@@ -1,1 +1,0 @@
-"""`make long-checks`: runs the checks that are too slow for `make test`."""

@@ -1,0 +1,1 @@
+"""`make release-check`: runs the checks that a commit must pass before its release."""

@@ -1,0 +1,124 @@
+"""The checks of a release, their lanes, and what each check needs from the machine."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from ringrift_cluster.fleet.node_service import SYSTEMD_RUNTIME_DIR
+from tests.system.nemesis import network
+
+ROOT = Path(__file__).resolve().parents[3]
+MAKEFILES = (ROOT / "Makefile", ROOT / "tests" / "long_checks.mk")
+#: Returns the reason why this machine cannot run a check, or an empty string.
+Requirement = Callable[[], str]
+#: Variables that would change what a check tests.
+CHECK_VARIABLES = (
+    *("ARGS", "EXAMPLES", "FIRST_SEED", "FROM", "JOBS", "LOAD", "REPEAT", "SCENARIO", "SECONDS", "SEED", "SEEDS"),
+    "PYTEST_ADDOPTS",
+)
+
+
+@dataclass(frozen=True)
+class Check:
+    """A command that passes or fails."""
+
+    name: str
+    command: tuple[str, ...]
+    requirements: tuple[Requirement, ...] = ()
+
+    def find_skip_reason(self) -> str:
+        """Return everything that this machine lacks for the check, or an empty string."""
+        return "; ".join(filter(None, (requirement() for requirement in self.requirements)))
+
+
+@dataclass(frozen=True)
+class Plan:
+    #: The checks that have the machine to themselves, before the lanes start.
+    first: Sequence[Check]
+    #: The lanes run at the same time, and the checks of a lane one after another.
+    lanes: Sequence[Sequence[Check]]
+
+    @property
+    def checks(self) -> list[Check]:
+        return [check for lane in (self.first, *self.lanes) for check in lane]
+
+
+def define_check(target: str, *requirements: Requirement, **variables: object) -> Check:
+    """Return the check that runs a make target with these make variables."""
+    assignments = (f"{name}={value}" for name, value in variables.items())
+    return Check(target, ("make", target, *assignments), requirements)
+
+
+def require_root() -> str:
+    return "" if os.geteuid() == 0 else "needs root"
+
+
+def require_programs(*names: str) -> Requirement:
+    """Require programs. A name can list alternatives, as in `a or b`."""
+
+    def find_missing() -> str:
+        search_path = f"{os.environ.get('PATH', '')}:/usr/sbin"
+        missing = [
+            name for name in names if not any(shutil.which(option, path=search_path) for option in name.split(" or "))
+        ]
+        return f"needs {', '.join(missing)}" if missing else ""
+
+    return find_missing
+
+
+def require_no_systemd() -> str:
+    return "needs a machine without systemd, because it would install units" if SYSTEMD_RUNTIME_DIR.is_dir() else ""
+
+
+_BROWSER = "chromium-headless-shell or chromium or chromium-browser or google-chrome"
+_ENGINES = ("/usr/games/stockfish", "/usr/games/gnugo", "/usr/games/gtp-rhino")
+_NEMESIS_SCENARIOS = "kill-all kill-in-snapshot pause-leader partition full-disk wiped-disk change-voters-faults random"
+
+
+def build_release_plan(commit: str) -> Plan:
+    """Return the checks of a commit. Each commit explores new seeds, and repeats them when its run resumes."""
+    seed = int(commit[:7], 16)
+    # This lane keeps one core busy.
+    computation = (
+        define_check("simulate-cluster", SEEDS=60, FIRST_SEED=seed, JOBS=1),
+        define_check("simulate-raft", FIRST_SEED=seed, JOBS=1),
+        define_check("simulate-scheduling", JOBS=1),
+        define_check("test-fuzz", EXAMPLES=10, JOBS=1),
+        define_check("test-gpu", require_programs("cc"), JOBS=1),
+        define_check("test-slow", JOBS=1),
+        define_check("test-engines", require_programs(*_ENGINES), JOBS=1),
+        define_check("test-learning", JOBS=1),
+        define_check("test-races", REPEAT=5, LOAD=0),
+    )
+    # The real processes of this lane mostly wait.
+    processes = (
+        define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
+        define_check("test-chaos", network.missing, SEED=seed, JOBS=1),
+        define_check("test-upgrade", require_no_systemd, JOBS=1),
+        define_check("test-fleet-lifecycle", require_no_systemd, JOBS=1),
+        define_check("test-tutorials", require_root, require_programs("unshare", "nsenter", "ip", "curl")),
+        define_check("test-dashboard", require_programs("npm", "chromedriver", _BROWSER), JOBS=1),
+        define_check("docs", require_programs("npm")),
+        define_check("test-python-versions", require_programs("micromamba")),
+    )
+    return Plan([Check("ci", ("bash", ".ci/run"), (require_root,))], [computation, processes])
+
+
+#: The checks that run only when their code or their pinned software changes.
+SEPARATE_CHECKS = (
+    *("test-openspiel", "simulate-sprt"),  # These take too long.
+    *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
+    *("test-containers", "test-systemd", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
+    *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),
+)
+#: The make targets that are not long checks.
+OTHER_TARGETS = (
+    *("test", "lint", "test-suite", "test-system", "test-statemachine", "quick"),  # .ci/run covers these.
+    *("snapshots", "reference", "pictures", "update-constraints", "clean"),  # These change files.
+    "bench",  # A benchmark measures, and neither passes nor fails.
+    *("help", "demo", "release-check"),
+)
