@@ -88,10 +88,10 @@ class Administrator:
     def back_up(self) -> None:
         self._backup = self._world.cluster.back_up()
 
-    def restore(self) -> None:
-        """Restore the last backup. The nodes restart, and keep their disks."""
+    def restore(self) -> bool:
+        """Restore the last backup, or return False if there is none. The nodes restart, and keep their disks."""
         if self._backup is None:
-            return
+            return False
         self._world.record_event("restore", f"of the backup at {self._backup.state.now_ms // MINUTE_MS} min")
         self._world.cluster.restore(self._backup)
         self._backup = None
@@ -101,9 +101,9 @@ class Administrator:
                 machine.power_on()
         for observe in self.restore_observers:
             observe()
-        self._world.schedule(self._world.rng.choice((4, 10, 30)), self._finish_restore)
+        return True
 
-    def _finish_restore(self) -> None:
+    def finish_restore(self) -> None:
         """Follow the steps of the manual after a restore."""
         self._retire_destroyed_nodes()
         self._register_orphans()

@@ -131,7 +131,7 @@ class Agents:
             elif name in machine.processes:
                 self._run_program(machine, job)
             else:
-                self._fail_job(machine, job, "lost", "the process no longer exists")
+                self.fail_job(machine, job, "lost", "the process no longer exists")
 
     def _prepare_job(self, machine: Machine, job: Job) -> None:
         state = self._world.state
@@ -144,7 +144,7 @@ class Agents:
             self._release_unbuilt_job(machine, job, job.version)
             return
         if not all(self._storage.fetch(machine, digest) for digest in work.reads):
-            self._fail_job(machine, job, "infrastructure", "cannot fetch an input")
+            self.fail_job(machine, job, "infrastructure", "cannot fetch an input")
             return
         checkpoint = job.gang.checkpoint if job.gang and job.gang.ready else self.checkpoints.fetch(machine, job)
         if job.gang and not job.gang.may_start:
@@ -171,28 +171,28 @@ class Agents:
         process.remaining_ms -= STEP_MS
         machine.worked_at_ms = self._world.now_ms
         if machine.defect is Defect.PLAYER_CANNOT_START and job.work_type == "evaluation":
-            self._fail_job(machine, job, "user", f"player a cannot play: {START_ERROR}")
+            self.fail_job(machine, job, "user", f"player a cannot play: {START_ERROR}")
         elif self.failure_chance and crc32(f"{job.work} {machine.name}".encode()) % SHARED_MEMORY_ODDS == 0:
-            self._fail_job(machine, job, SHARED_MEMORY, "the program ran out of shared memory")
+            self.fail_job(machine, job, SHARED_MEMORY, "the program ran out of shared memory")
         elif (job.config, job.work_type) in self.broken_stages:
-            self._fail_job(machine, job, "user", "the program has a bug")
+            self.fail_job(machine, job, "user", "the program has a bug")
         elif self.checkpoints.is_torn(job):
-            self._fail_job(machine, job, "user", LOAD_ERROR)
+            self.fail_job(machine, job, "user", LOAD_ERROR)
         elif self._world.rng.random() < self.failure_chance:
-            self._fail_job(machine, job, "user", "the program failed")
+            self.fail_job(machine, job, "user", "the program failed")
         elif process.remaining_ms <= 0:
             self._report_result(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))
         elif job.work_type == "training" and not job.rank and self._world.is_due_every(CHECKPOINT_MINUTES):
             self.checkpoints.save(job)
             self.checkpoints.pack(machine, job, final=False)
 
-    def kill_program_while_it_saves(self, machine: Machine, job: Job) -> None:
-        """Leave a torn checkpoint, in half of the cases after a snapshot that caught the same save half way."""
-        if self._world.rng.random() < 0.5:
+    def kill_program_while_it_saves(self, machine: Machine, job: Job, *, after_snapshot: bool) -> None:
+        """Leave a torn checkpoint, optionally after a snapshot that caught the same save half way."""
+        if after_snapshot:
             self.checkpoints.save(job, is_torn=True)
             self.checkpoints.pack(machine, job, final=False)
         self.checkpoints.save(job, is_torn=True)
-        self._fail_job(machine, job, "user", "the program was killed", exit_code=137)
+        self.fail_job(machine, job, "user", "the program was killed", exit_code=137)
 
     def _stop_job(self, machine: Machine, job: Job) -> None:
         if job.actual is not Actual.RUNNING:
@@ -202,7 +202,7 @@ class Agents:
         share = 1 - process.remaining_ms / process.total_ms if process else 0.0
         result = self._programs.build_partial_result(job, self._world.state.work[job.work], share)
         if result is None:
-            self._fail_job(machine, job, "stopped", "the job was stopped")
+            self.fail_job(machine, job, "stopped", "the job was stopped")
         else:
             self._report_result(machine, job, result)
 
@@ -210,13 +210,13 @@ class Agents:
         digests = [output.digest for output in result.outputs]
         self._storage.store(machine, digests)
         if machine.is_ephemeral and not all(map(self._storage.upload_to_durable_node, digests)):
-            self._fail_job(machine, job, "infrastructure", "cannot upload the job's outputs")
+            self.fail_job(machine, job, "infrastructure", "cannot upload the job's outputs")
             return
         del machine.processes[job.job]
         if not self._cluster.accepts(result):
             self._world.findings.report(Rule.CONSISTENCY, f"the result of the live job {job.job} was refused")
 
-    def _fail_job(self, machine: Machine, job: Job, error_class: str, error: str, exit_code: int = 0) -> None:
+    def fail_job(self, machine: Machine, job: Job, error_class: str, error: str, exit_code: int = 0) -> None:
         if machine.processes.pop(job.job, None):
             self.checkpoints.pack(machine, job, final=True)
         self._cluster.apply(FailJob(job.job, job.fence, error_class, error, exit_code))

@@ -35,12 +35,12 @@ class QueuedPilot:
 class BatchQueue:
     def __init__(self, world: World, seed: int) -> None:
         self._world = world
-        self._fates = islice(cycle(FATES), seed // SEED_PERIOD % len(FATES), None)
+        self.fates: Iterator[tuple[str, int]] = islice(cycle(FATES), seed // SEED_PERIOD % len(FATES), None)
         self.pilots: dict[str, QueuedPilot] = {}
 
     def submit(self, request: LaunchRequest) -> None:
         world = self._world
-        blocked, minutes = next(self._fates)
+        blocked, minutes = next(self.fates)
         starts_at_ms = world.now_ms + minutes * MINUTE_MS
         self.pilots[request.name] = QueuedPilot(request, world.cluster.cluster_id, world.now_ms, blocked, starts_at_ms)
         world.record_event(f"{blocked or 'waiting'} pilot", f"{request.name} for {minutes} min")

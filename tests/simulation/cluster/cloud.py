@@ -49,7 +49,7 @@ class Provider:
     def __init__(self, world: World, seed: int) -> None:
         """Create the provider. For some seeds, its machines are pilots, which wait in `queue` before they start."""
         self._world = world
-        self._has_queue = has_batch_queue(seed)
+        self.has_queue = has_batch_queue(seed)
         self.queue = BatchQueue(world, seed)
         #: The invoice of every machine that was ever launched, by name.
         self.invoices: dict[str, Invoice] = {}
@@ -66,11 +66,11 @@ class Provider:
     def charge_step(self) -> None:
         for machine in self.list_machines():
             # The cluster learns of a pilot's start only from a listing, so the boot of a pilot is not charged.
-            if machine.is_on or not self._has_queue:
+            if machine.is_on or not self.has_queue:
                 self.invoices[machine.name].cents += OFFER.cents * STEP_MS / HOUR_MS
 
     async def types(self) -> list[MachineOffer]:
-        return [replace(OFFER, max_queued=3) if self._has_queue else OFFER]
+        return [replace(OFFER, max_queued=3) if self.has_queue else OFFER]
 
     async def list(self) -> Sequence[ProviderInstance]:
         self._fail_at_random()
@@ -81,7 +81,7 @@ class Provider:
 
     async def create(self, request: LaunchRequest) -> ProviderInstance:
         self._fail_at_random()
-        if self._has_queue:
+        if self.has_queue:
             self.queue.submit(request)
         else:
             self._start_machine(request, self._world.cluster.cluster_id)
@@ -94,7 +94,7 @@ class Provider:
         machine = Machine(
             request.name,
             build_facts(request.name, gpus=self.delivered_gpus, gpu_gib=self.delivered_gib),
-            is_ephemeral=self._has_queue,
+            is_ephemeral=self.has_queue,
             is_rented=True,
             join_token=join_token.name if join_token else "unknown",
             is_on=False,

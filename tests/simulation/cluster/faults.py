@@ -124,7 +124,7 @@ class Faults:
                 # A program that has restored a torn checkpoint fails while it loads, so it never saves.
                 if is_training and not self._agents.checkpoints.is_torn(job):
                     self._world.record_event("torn checkpoint", job.job)
-                    self._agents.kill_program_while_it_saves(machine, job)
+                    self._agents.kill_program_while_it_saves(machine, job, after_snapshot=self._rng.random() < 0.5)
                     return
 
     def _fail_leader(self) -> None:

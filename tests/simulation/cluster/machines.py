@@ -95,9 +95,15 @@ class Machine:
 
 
 def build_facts(
-    name: str, *, gpus: int = 0, gpu_gib: float = 20, slots: int = 4, labels: tuple[str, ...] = ()
+    name: str,
+    *,
+    gpus: int = 0,
+    gpu_model: str = "L4",
+    gpu_gib: float = 20,
+    slots: int = 4,
+    labels: tuple[str, ...] = (),
 ) -> PeerFacts:
-    cards = tuple(Gpu(f"{name}-gpu{number}", "L4", int(gpu_gib * GIB)) for number in range(gpus))
+    cards = tuple(Gpu(f"{name}-gpu{number}", gpu_model, int(gpu_gib * GIB)) for number in range(gpus))
     return PeerFacts(
         cpu_slots=slots, ram_bytes=64 * GIB, gpus=cards, labels=labels, feature_level=SUPPORTED_FEATURE_LEVEL
     )

@@ -52,6 +52,10 @@ class Programs:
         self.weights: dict[str, Weights] = {}
         #: The number of training jobs behind each training state.
         self.training_counts: dict[str, int] = {"": 0}
+        # A directed scenario replaces these values to decide which models win.
+        self.elo_gains: tuple[int, ...] = ELO_GAINS
+        self.elo_per_channel = ELO_PER_CHANNEL
+        self.elo_shortfalls: tuple[int, ...] = ELO_SHORTFALLS
 
     def draw_duration_ms(self, job: Job) -> int:
         return int(DURATION_MINUTES.get(job.work_type, 1) * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
@@ -103,8 +107,9 @@ class Programs:
     def _draw_trained_weights(self, work: Work, state: str) -> Weights:
         initial, rng = self.weights[find_input(work, "init")], self._world.rng
         if initial.channels:
-            return Weights(ELO_PER_CHANNEL * initial.channels - rng.choice(ELO_SHORTFALLS), state, initial.channels)
-        return Weights(initial.elo + rng.choice(ELO_GAINS), state)
+            best_elo = self.elo_per_channel * initial.channels
+            return Weights(best_elo - rng.choice(self.elo_shortfalls), state, initial.channels)
+        return Weights(initial.elo + rng.choice(self.elo_gains), state)
 
     def _play_match(self, job: Job, work: Work) -> CompleteJob:
         params, rng = work.spec.params, self._world.rng

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
-from ringrift_cluster.controllers.manager import POLICIES
+from ringrift_cluster.controllers.manager import POLICIES, Policy
 from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
 from statemachine.commands.orphans import Origin
@@ -23,8 +23,9 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.schema.champions import PeriodCause
 from statemachine.state import State
 from statemachine.txn import Txn
+from tests.simulation.cluster.directed import configs, files, jobs, matches, networks, nodes, restores, training
+from tests.simulation.cluster.directed.runner import DirectedScenario
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.run import Outcome, simulate
 
 #: A feature level that no cluster reaches, which turns off a rule of the state machine.
 NEVER = 1_000
@@ -36,6 +37,8 @@ _is_any_artifact_lost = work_items._is_any_artifact_lost
 class Revert(NamedTuple):
     #: The assertion that must fail without the fix.
     rule: Rule
+    #: The actions that violate the assertion without the fix, and no assertion with it.
+    scenario: DirectedScenario
     #: The replacement for each product attribute, by its full name.
     patches: Mapping[str, object]
 
@@ -67,6 +70,13 @@ def _advance_plans_of_existing_configs(state: State) -> list[Command]:
     return [command for command in match_plans.advance_match_plans(state) if not has_no_config(command)]
 
 
+def _replace_plan_controller() -> dict[str, tuple[Policy, float]]:
+    return {
+        name: (_advance_plans_of_existing_configs if policy is match_plans.advance_match_plans else policy, interval_s)
+        for name, (policy, interval_s) in POLICIES.items()
+    }
+
+
 def _record_only_promotions(txn: Txn, config: str, digest: str, cause: PeriodCause, reason: str = "") -> None:
     if cause is not PeriodCause.ROLLBACK:
         record_champion(txn, config, digest, cause, reason)
@@ -77,9 +87,12 @@ def _build_item_without_retries(*arguments: Any, **options: Any) -> Command:
 
 
 REVERTS = {
-    "command-runs-twice": Revert(Rule.RETRIES, {"statemachine.jobs.retries._has_command_ended": lambda *_: False}),
+    "command-runs-twice": Revert(
+        Rule.RETRIES, jobs.stop_running_command, {"statemachine.jobs.retries._has_command_ended": lambda *_: False}
+    ),
     "outage-restarts-training": Revert(
         Rule.TRAINING,
+        training.switch_off_holder_of_newest_state,
         {
             f"{_CONTROLLERS}.training.train.find_reason_training_must_wait": (
                 training_states.explain_if_newer_states_may_exist
@@ -89,54 +102,78 @@ REVERTS = {
     ),
     "stopped-job-restarts-training": Revert(
         Rule.TRAINING,
+        training.stop_training_half_way,
         {"statemachine.models.training_states.get_training_state_digest": lambda state, model: model.state or ""},
     ),
     "restore-restarts-training": Revert(
         Rule.TRAINING,
+        restores.restore_backup_without_newest_state,
         {
             "statemachine.models.training_states.explain_if_newer_states_may_exist": lambda state, key: None,
             f"{_CONTROLLERS}.training.train.explain_if_newer_states_may_exist": lambda state, key: None,
             "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": lambda *arguments: Origin(),
         },
     ),
-    "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.DEAD_NODE_RETENTION": NEVER}),
+    "removed-node-restarts-training": Revert(
+        Rule.TRAINING,
+        training.switch_off_holder_of_newest_state,
+        {"statemachine.nodes.peers.DEAD_NODE_RETENTION": NEVER},
+    ),
     "recovered-state-expires": Revert(
-        Rule.PROGRESS, {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0}
+        Rule.PROGRESS,
+        restores.recover_superseded_state,
+        {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0},
     ),
     "outage-deletes-state": Revert(
-        Rule.FILES, {f"{_CONTROLLERS}.training.state.list_stored_training_states": _list_reachable_states}
+        Rule.FILES,
+        training.switch_off_holder_of_newest_state,
+        {f"{_CONTROLLERS}.training.state.list_stored_training_states": _list_reachable_states},
     ),
     "refusal-reorders-rows": Revert(
         Rule.REPLICAS,
+        files.take_snapshot_after_refused_removal,
         {
             "statemachine.txn.Txn._mirror_rollback_in_snapshot_tables": lambda txn: None,
             "statemachine.nodes.peers.SORTED_HOLDER_REMOVAL": NEVER,
         },
     ),
     "offer-is-trusted": Revert(
-        Rule.SPENDING, {"ringrift_cluster.autoscaler.reconcile.assess_machines": lambda *arguments: {}}
+        Rule.SPENDING,
+        nodes.rent_machines_with_too_little_memory,
+        {"ringrift_cluster.autoscaler.reconcile.assess_machines": lambda *arguments: {}},
     ),
-    "failed-pilot-stays": Revert(Rule.SPENDING, {"ringrift_cluster.autoscaler.costs.BLOCKED_PILOTS": NEVER}),
+    "failed-pilot-stays": Revert(
+        Rule.SPENDING, nodes.submit_pilot_that_fails, {"ringrift_cluster.autoscaler.costs.BLOCKED_PILOTS": NEVER}
+    ),
     "restore-forgets-machines": Revert(
         Rule.SPENDING,
+        restores.restore_backup_without_rented_machine,
         {
             "ringrift_cluster.autoscaler.reconcile.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
             "ringrift_cluster.autoscaler.costs.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
         },
     ),
-    "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER}),
+    "stuck-node-is-chosen": Revert(
+        Rule.PROGRESS,
+        nodes.train_beside_hanging_node,
+        {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER},
+    ),
     "unregistered-token-stays": Revert(
         Rule.LEFTOVERS,
+        nodes.lose_pods_before_they_register,
         {
             "statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER,
             "statemachine.cluster.control.REGISTRATION_DEADLINES": NEVER,
         },
     ),
     "reclaimed-token-stays": Revert(
-        Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._find_vanished_nodes": lambda *arguments: set()}
+        Rule.LEFTOVERS,
+        nodes.reclaim_rented_machine,
+        {"ringrift_cluster.autoscaler.reconcile._find_vanished_nodes": lambda *arguments: set()},
     ),
     "obsolete-retry-blocks-training": Revert(
         Rule.PROGRESS,
+        training.retry_training_without_its_input,
         {
             "statemachine.work.obsolete_items.OBSOLETE_ITEM_CHECKS": NEVER,
             f"{_CONTROLLERS}.training.train._cancel_training_if_outdated": lambda state, training: [],
@@ -147,84 +184,130 @@ REVERTS = {
     ),
     "test-outlives-branch": Revert(
         Rule.LEFTOVERS,
-        {"tests.simulation.cluster.cluster.POLICIES": {**POLICIES, "plans": (_advance_plans_of_existing_configs, 5.0)}},
+        matches.end_branch_during_test,
+        {"tests.simulation.cluster.cluster.POLICIES": _replace_plan_controller()},
     ),
     "import-deletes-recovered-games": Revert(
         Rule.FILES,
+        restores.import_games_after_restore,
         {
             "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": _build_origin_of_import,
         },
     ),
     "eviction-trusts-ephemeral-copy": Revert(
-        Rule.FILES, {"statemachine.artifacts.registry.RELEASE_REQUIRES_REMAINING_COPY": NEVER}
+        Rule.FILES,
+        files.exceed_quota_of_last_durable_holder,
+        {"statemachine.artifacts.registry.RELEASE_REQUIRES_REMAINING_COPY": NEVER},
     ),
     "torn-checkpoint-fails-item": Revert(
         Rule.CHECKPOINTS,
+        training.tear_checkpoint,
         {"statemachine.jobs.checkpoint_fallback.judge_program_failure": lambda *arguments: Judgement()},
     ),
     "torn-checkpoint-displaces-complete": Revert(
-        Rule.CHECKPOINTS, {"statemachine.work.checkpoints.CHECKPOINT_FALLBACK": NEVER}
+        Rule.CHECKPOINTS, training.tear_checkpoint, {"statemachine.work.checkpoints.CHECKPOINT_FALLBACK": NEVER}
     ),
     "cancelled-job-loses-checkpoint": Revert(
-        Rule.CHECKPOINTS, {"statemachine.jobs.checkpoint_reports.CHECKPOINTS_AFTER_CANCELLATION": NEVER}
+        Rule.CHECKPOINTS,
+        training.cancel_training_after_checkpoint,
+        {"statemachine.jobs.checkpoint_reports.CHECKPOINTS_AFTER_CANCELLATION": NEVER},
     ),
     "test-follows-selected-code": Revert(
         Rule.CONDITIONS,
+        matches.update_code_during_test,
         {f"{_CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
     ),
-    "bad-node-decides-test": Revert(Rule.VERDICTS, {f"{_CONTROLLERS}.evaluation.verdict_checks.NODE_REVIEWS": NEVER}),
+    "bad-node-decides-test": Revert(
+        Rule.VERDICTS,
+        matches.play_beside_biased_node,
+        {f"{_CONTROLLERS}.evaluation.verdict_checks.NODE_REVIEWS": NEVER},
+    ),
     "bad-node-fails-test": Revert(
         Rule.VERDICTS,
+        matches.play_beside_node_that_cannot_start_player,
         {
             f"{_CONTROLLERS}.evaluation.failed_evaluations._may_other_nodes_succeed": lambda *arguments: False,
             f"{_CONTROLLERS}.evaluation.pairings.build_stage_item": _build_item_without_retries,
         },
     ),
     "item-returns-to-small-shared-memory": Revert(
-        Rule.RETRIES, {"statemachine.work.shared_memory.SHARED_MEMORY_FAILURES": NEVER}
+        Rule.RETRIES, jobs.exhaust_shared_memory, {"statemachine.work.shared_memory.SHARED_MEMORY_FAILURES": NEVER}
     ),
-    "voided-verdict-stays": Revert(Rule.VERDICTS, {"statemachine.evaluation.withdrawals.VERDICT_WITHDRAWAL": NEVER}),
-    "exclusive-gpu-is-shared": Revert(Rule.REQUIREMENTS, {"statemachine.nodes.peers.GPU_SHARING_REPORTS": NEVER}),
+    "voided-verdict-stays": Revert(
+        Rule.VERDICTS,
+        matches.void_games_of_finished_test,
+        {"statemachine.evaluation.withdrawals.VERDICT_WITHDRAWAL": NEVER},
+    ),
+    "exclusive-gpu-is-shared": Revert(
+        Rule.REQUIREMENTS,
+        jobs.submit_small_items_to_exclusive_gpu,
+        {"statemachine.nodes.peers.GPU_SHARING_REPORTS": NEVER},
+    ),
     "desktop-blocks-training": Revert(
         Rule.PROGRESS,
+        jobs.train_on_gpu_with_desktop,
         {"statemachine.work.eligibility.is_taken_by_other_programs": lambda gpu, sharing, limits: gpu.foreign_bytes},
     ),
     "item-keeps-outdated-needs": Revert(
-        Rule.REQUIREMENTS, {"statemachine.cluster.stage_needs.ITEMS_FOLLOW_STAGE_NEEDS": NEVER}
+        Rule.REQUIREMENTS,
+        jobs.correct_mistyped_needs,
+        {"statemachine.cluster.stage_needs.ITEMS_FOLLOW_STAGE_NEEDS": NEVER},
     ),
-    "new-config-reuses-item-ids": Revert(Rule.DELETION, {f"{_CONTROLLERS}.work_items.NUMBERS_PER_DELETION": 0}),
+    "new-config-reuses-item-ids": Revert(
+        Rule.DELETION, configs.delete_and_recreate_config, {f"{_CONTROLLERS}.work_items.NUMBERS_PER_DELETION": 0}
+    ),
     "late-item-revives-config": Revert(
-        Rule.DELETION, {"statemachine.work.deleted_resources.is_config_deleted": lambda state, config: False}
+        Rule.DELETION,
+        configs.delete_and_recreate_config,
+        {"statemachine.work.deleted_resources.is_config_deleted": lambda state, config: False},
     ),
     "deletion-takes-shared-file": Revert(
         Rule.DELETION,
+        configs.delete_and_recreate_config,
         {"statemachine.deletion.config_rows._collect_digests_referenced_elsewhere": lambda *arguments: set()},
     ),
-    "alert-outlives-failure": Revert(Rule.ALERTS, {"statemachine.work.failures.CLEARED_FAILURES": NEVER}),
+    "alert-outlives-failure": Revert(
+        Rule.ALERTS, jobs.break_and_repair_stage, {"statemachine.work.failures.CLEARED_FAILURES": NEVER}
+    ),
     "rollback-leaves-no-period": Revert(
-        Rule.HISTORY, {"statemachine.models.registry.record_champion": _record_only_promotions}
+        Rule.HISTORY,
+        configs.roll_back_champion,
+        {"statemachine.models.registry.record_champion": _record_only_promotions},
     ),
     "pause-starts-queued-items": Revert(
-        Rule.PAUSES, {"statemachine.work.eligibility.is_pipeline_item": lambda work: False}
+        Rule.PAUSES,
+        configs.pause_with_queued_items,
+        {"statemachine.work.eligibility.is_pipeline_item": lambda work: False},
     ),
     "resume-keeps-reached-limit": Revert(
         Rule.PAUSES,
+        configs.resume_after_limit,
         {"statemachine.work.config_controls._list_unreached_limits": lambda txn, control: control.limits},
     ),
     "growth-without-stall": Revert(
-        Rule.GROWTH, {f"{_CONTROLLERS}.experiments.growth_rules._explain_missing_stall": lambda *_: ""}
+        Rule.GROWTH,
+        networks.stall_until_growth_starts,
+        {f"{_CONTROLLERS}.experiments.growth_rules._explain_missing_stall": lambda *_: ""},
     ),
     "growth-without-backoff": Revert(
-        Rule.GROWTH, {f"{_CONTROLLERS}.experiments.growth_rules._explain_backoff": lambda *_: ""}
+        Rule.GROWTH,
+        networks.cancel_growth_attempt,
+        {f"{_CONTROLLERS}.experiments.growth_rules._explain_backoff": lambda *_: ""},
     ),
     "rollback-keeps-larger-network": Revert(
-        Rule.GROWTH, {f"{_CONTROLLERS}.training.validation._has_replaced_network": lambda *_: False}
+        Rule.GROWTH,
+        networks.roll_back_switch_during_training,
+        {f"{_CONTROLLERS}.training.validation._has_replaced_network": lambda *_: False},
     ),
     "equal-time-games-are-rated": Revert(
-        Rule.GROWTH, {"statemachine.evaluation.elo.is_equal_time_pairing": lambda *_: False}
+        Rule.GROWTH,
+        networks.switch_to_larger_network,
+        {"statemachine.evaluation.elo.is_equal_time_pairing": lambda *_: False},
     ),
     "promotion-deletes-games": Revert(
-        Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()}
+        Rule.FILES,
+        files.promote_branch_with_smaller_window,
+        {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()},
     ),
 }
 
@@ -236,14 +319,3 @@ def revert_fix(name: str | None) -> Iterator[None]:
         for target, replacement in (REVERTS[name].patches if name else {}).items():
             stack.enter_context(patch(target, replacement))
         yield
-
-
-def find_failing_seed(name: str, seeds: range, hours: float) -> Outcome | None:
-    """Return the first run that violates the expected assertion without a fix, and passes with that fix."""
-    for seed in seeds:
-        with revert_fix(name):
-            outcome = simulate(seed, hours)
-        is_detected = any(finding.rule is REVERTS[name].rule for finding in outcome.findings)
-        if is_detected and not simulate(seed, hours).findings:
-            return outcome
-    return None

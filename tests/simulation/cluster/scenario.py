@@ -29,6 +29,10 @@ NODE_JOIN_TOKEN, POD_JOIN_TOKEN = JOIN_TOKENS = ("nodes", "pods")
 WINDOW_GAMES = 600
 #: A server, a workstation with a desktop, and a machine whose GPUs are in exclusive compute mode.
 GPU_ENVIRONMENTS = (GpuEnvironment(), GpuEnvironment(desktop_bytes=1_400 << 20), GpuEnvironment(single_process=True))
+#: The first feature level with gangs and training states. The upgrade from it converts tokens and champion histories.
+OLDEST_LEVEL = 4
+#: The feature levels at which a run starts, with equal chances.
+FIRST_LEVELS = (OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL - 1, SUPPORTED_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL)
 RETENTION = st.Retention(
     work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
 )
@@ -63,7 +67,7 @@ class Scenario:
             keeps_live_machines=rng.random() < 0.3,
             failure_chance=rng.choice((0, 0.002, 0.008)),
             restores=rng.choice((0, 1, 2)),
-            first_level=SUPPORTED_FEATURE_LEVEL - (rng.random() < 0.25),
+            first_level=rng.choices(FIRST_LEVELS)[0],
         )
 
     def build_machines(self, rng: random.Random) -> list[Machine]:
@@ -94,10 +98,7 @@ class Scenario:
             failed_checks=5 if self.keeps_live_machines else 0,
         )
         return [
-            CreateToken(NODE_JOIN_TOKEN, Scope.JOIN, digest_of(NODE_JOIN_TOKEN)),
-            CreateEphemeralJoinToken(POD_JOIN_TOKEN, digest_of(POD_JOIN_TOKEN)),
-            change_setting("template/run", Template(("run",), project=PROJECT)),
-            change_setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
+            *build_tokens_and_templates(),
             change_setting(f"config/{GANG_CONFIG}", build_game_config(nodes=2, promote="test", has_stages=True)),
             change_setting(
                 f"config/{SOLO_CONFIG}", build_game_config(nodes=1, promote=self.promote, has_stages=self.has_stages)
@@ -105,6 +106,15 @@ class Scenario:
             change_setting("retention", RETENTION),
             change_setting("autoscaling", autoscaling),
         ]
+
+
+def build_tokens_and_templates() -> list[Command]:
+    return [
+        CreateToken(NODE_JOIN_TOKEN, Scope.JOIN, digest_of(NODE_JOIN_TOKEN)),
+        CreateEphemeralJoinToken(POD_JOIN_TOKEN, digest_of(POD_JOIN_TOKEN)),
+        change_setting("template/run", Template(("run",), project=PROJECT)),
+        change_setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
+    ]
 
 
 def build_game_config(*, nodes: int, promote: str, has_stages: bool) -> GameConfig:

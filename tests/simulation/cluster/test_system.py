@@ -1,4 +1,4 @@
-"""The whole-system simulation is reproducible, covers the features, and detects faults."""
+"""The whole-system simulation is reproducible and covers the features."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
-from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.reverts import REVERTS, find_failing_seed, revert_fix
+from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.run import simulate
+from tests.simulation.cluster.scenario import OLDEST_LEVEL, SOLO_CONFIG
 
 LONG = pytest.mark.long("simulate-cluster")
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
@@ -37,17 +39,21 @@ def test_a_short_run_violates_no_assertion():
     assert outcome.counts["PlaceGang"] > 0
 
 
-@pytest.mark.parametrize("fault", REVERTS)
-def test_every_revert_patches_something_that_exists(fault):
-    with revert_fix(fault):
-        assert REVERTS[fault].patches
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL))
+def test_training_continues_across_an_upgrade(level):
+    def upgrade_between_generations(run: DirectedRun) -> None:
+        run.start_cluster(level=level)
+        run.add_config(promote="test", has_stages=True)
+        first_champion = run.wait_for_champion()
+        run.wait_until(lambda: run.state.index.champions[SOLO_CONFIG] != first_champion)
+        run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        run.require_new_models()
+        run.shut_down()
+
+    assert run_scenario(upgrade_between_generations) == []
 
 
-def test_reverts_cover_every_assertion_about_a_feature():
-    assert {revert.rule for revert in REVERTS.values()} == set(Rule) - {Rule.CONSISTENCY}
-
-
-@pytest.mark.parametrize("arguments", [["--seeds", "0"], ["--revert", "nothing"], ["--proof", "--seed", "1"]])
+@pytest.mark.parametrize("arguments", [["--seeds", "0"], ["--revert", "nothing"], ["--jobs", "0"]])
 def test_invalid_options_are_refused(arguments):
     with pytest.raises(SystemExit, match="2"):
         main(arguments)
@@ -71,9 +77,3 @@ def test_a_few_seeds_cover_the_features_and_faults():
         if counts.keys() >= COVERAGE:
             break
     assert COVERAGE - counts.keys() == set()
-
-
-@LONG
-@pytest.mark.parametrize("fault", REVERTS)
-def test_the_simulation_fails_without_a_fix(fault):
-    assert find_failing_seed(fault, range(100), hours=12) is not None

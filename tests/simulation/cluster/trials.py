@@ -39,7 +39,7 @@ class TrialUser:
             self._use_champion()
             # The user reads the listing for a while. After 10 minutes, the confirmation has expired.
             command = confirm_deletion(world.state, RESOURCE, stop=True)
-            world.schedule(world.rng.choice((0, 2, 2, 12)), partial(self._delete, command))
+            world.schedule(world.rng.choice((0, 2, 2, 12)), partial(self.delete_config, command))
 
     def _send(self, command: Command) -> bool:
         is_accepted = self._world.cluster.accepts(command)
@@ -60,7 +60,7 @@ class TrialUser:
             name, inputs = f"report-{world.next_serial()}", (Input("weights", champion),)
             self._send(AddWork(name, "report", template="run", inputs=inputs, ttl_ms=HOUR_MS))
 
-    def _delete(self, command: DeleteResource) -> None:
+    def delete_config(self, command: DeleteResource) -> None:
         """Delete the config, and then deliver the commands that were on their way."""
         state = self._world.state
         decisions = (decision for policy, _ in POLICIES.values() for decision in policy(state))

@@ -26,13 +26,16 @@ CAUSES = frozenset(
 
 
 class ProgressOracle:
-    def __init__(self, world: World, training: TrainingOracle, configs: Sequence[str]) -> None:
+    def __init__(self, world: World, training: TrainingOracle) -> None:
         self._world = world
         self._training = training
-        self._explained_at_ms = dict.fromkeys(configs, 0)
+        self._explained_at_ms: dict[str, int] = {}
         #: When each orphan was first registered, by digest, node and incarnation of the node.
         self._registered_at_ms: dict[tuple[str, str, int], int] = {}
         world.cluster.observers.append(self._check_registration)
+
+    def expect_models(self, key: str) -> None:
+        self._explained_at_ms[key] = self._world.now_ms
 
     def _check_registration(self, command: Command) -> None:
         """Report an orphan that must be registered again although its node has been running since the first time."""

@@ -1,0 +1,1 @@
+"""Directed scenarios: short scripts that lead the simulation to the situation for which a fix exists."""

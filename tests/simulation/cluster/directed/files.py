@@ -1,0 +1,57 @@
+"""Scenarios in which users, quotas and retention remove files."""
+
+from __future__ import annotations
+
+from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, StartBranches, TakeOverBranch
+from statemachine.commands.configs import PauseConfig, ResumeConfig
+from statemachine.commands.peers import RemovePeer
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.machines import STORAGE, Machine, build_facts
+from tests.simulation.cluster.scenario import (
+    SOLO_CONFIG,
+)
+from tests.simulation.cluster.users import REASON
+
+
+def take_snapshot_after_refused_removal(run: DirectedRun) -> None:
+    """The refusal moves a row to the end of its table, and the removal of a node then updates the rows in order."""
+    run.start_cluster(gpu_nodes=1)
+    run.add_config()
+    champion = run.wait_for_champion()
+    run.wait_until(lambda: len(run.list_files("games")) >= 2)
+    run.send(PauseConfig(SOLO_CONFIG))
+    run.world.machines["gpu-1"].power_off()
+    run.wait_until(lambda: run.state.peers["gpu-1"].status == "dead")
+    cluster = run.world.cluster
+    cluster.restart_follower()
+    assert not cluster.accepts(RemoveArtifacts(REASON, (run.list_files("games")[0], champion)))
+    cluster.restart_follower()
+    run.send(RemovePeer("gpu-1", REASON))
+
+
+def exceed_quota_of_last_durable_holder(run: DirectedRun) -> None:
+    """The only other copy of the champion is on a pod, and the storage node is off."""
+    run.start_cluster()
+    storage_node = run.add_node(Machine("nas", build_facts("nas", slots=0, labels=(STORAGE,))))
+    run.add_config()
+    run.train_and_pause(generations=1)
+    champion = run.wait_for_champion()
+    holder = run.add_holder("holder", champion)
+    pod = run.add_holder("pod", champion, is_ephemeral=True)
+    storage_node.power_off()
+    run.lose_other_copies(champion, holder, pod)
+    run.storage.store(holder, run.list_files("games"))
+    holder.max_files = 1
+    run.wait_until(lambda: len(holder.disk.files) == 1)
+
+
+def promote_branch_with_smaller_window(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.add_config()
+    run.train_and_pause(generations=1)
+    branch = BranchSpec(f"{SOLO_CONFIG}.small", SOLO_CONFIG, "small", {"training.window_games": "20"})
+    run.send(ResumeConfig(SOLO_CONFIG))
+    run.send(StartBranches((branch,)))
+    run.send(TakeOverBranch(branch.branch, REASON))
+    run.run_for(minutes=10)

@@ -1,0 +1,72 @@
+"""Scenarios about the placement, failure and retry of jobs."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.alarms.failed_work import failed_work_alarms
+from statemachine.commands.jobs import StopJob
+from statemachine.commands.work import AddWork, RunCommand
+from statemachine.types import Needs
+from statemachine.work.shared_memory import SHARED_MEMORY
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.gpus import GpuEnvironment
+from tests.simulation.cluster.programs import SHUFFLE
+from tests.simulation.cluster.scenario import (
+    SOLO_CONFIG,
+)
+from tests.simulation.cluster.units import GIB, HOUR_MS
+from tests.simulation.cluster.users import MISTYPED_VRAM_BYTES, REASON
+from tests.support.state_machine import change_setting
+
+
+def stop_running_command(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.send(RunCommand("run-1", ("true",), HOUR_MS))
+    job = run.wait_for_running_job("command")
+    run.send(StopJob(job.job, job.fence, REASON))
+    run.wait_until(lambda: run.state.work[job.work].finished_at_ms)
+
+
+def exhaust_shared_memory(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.send(AddWork("report", "report", template="run", needs=Needs(gpus=1)))
+    job = run.wait_for_running_job("report")
+    run.agents.fail_job(run.world.machines[job.peer], job, SHARED_MEMORY, "the program ran out of shared memory")
+    run.wait_until(lambda: run.state.work[job.work].finished_at_ms)
+
+
+def submit_small_items_to_exclusive_gpu(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.world.machines["gpu-1"].gpu_environment = GpuEnvironment(single_process=True)
+    for name in ("report-1", "report-2"):
+        run.send(AddWork(name, "report", template="run", needs=Needs(gpus=1, vram_bytes=4 * GIB)))
+    run.wait_until(lambda: all(item.status == "completed" for item in run.state.work.values()))
+
+
+def train_on_gpu_with_desktop(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.world.machines["gpu-1"].gpu_environment = GpuEnvironment(desktop_bytes=2 * GIB)
+    run.add_config()
+    run.wait_for_champion()
+    run.require_new_models()
+
+
+def correct_mistyped_needs(run: DirectedRun) -> None:
+    run.start_cluster()
+    config = run.add_config()
+    mistyped_stage = replace(config.training.stage, needs=Needs(gpus=1, vram_bytes=MISTYPED_VRAM_BYTES))
+    mistyped_config = replace(config, training=replace(config.training, stage=mistyped_stage))
+    run.send(change_setting(f"config/{SOLO_CONFIG}", mistyped_config))
+    run.wait_for_pending_item("training")
+    run.send(change_setting(f"config/{SOLO_CONFIG}", config))
+    run.require_new_models()
+
+
+def break_and_repair_stage(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.add_config(has_stages=True)
+    run.agents.broken_stages.add((SOLO_CONFIG, SHUFFLE))
+    run.wait_until(lambda: list(failed_work_alarms(run.state)))
+    run.agents.broken_stages.clear()
+    run.require_new_models()

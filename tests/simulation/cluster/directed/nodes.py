@@ -1,0 +1,86 @@
+"""Scenarios in which nodes and rented machines are faulty or disappear."""
+
+from __future__ import annotations
+
+from itertools import repeat
+
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.feature_levels import REGISTRATION_DEADLINES
+from statemachine.settings import Autoscaling
+from statemachine.types import Needs
+from tests.simulation.cluster.cloud import OFFER, OFFERED_GIB
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.machines import Defect, Machine, build_facts
+from tests.simulation.cluster.scenario import (
+    POD_JOIN_TOKEN,
+)
+from tests.simulation.cluster.units import GIB, MINUTE_MS
+from tests.simulation.cluster.users import REASON
+from tests.support.state_machine import change_setting
+
+
+def start_autoscaling_cluster(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    autoscaling = Autoscaling(
+        enabled=True,
+        provider=("provider",),
+        min_nodes=1,
+        budget_cents=3 * OFFER.cents,
+        idle_ms=5 * MINUTE_MS,
+        failed_checks=0,
+    )
+    run.send(change_setting("autoscaling", autoscaling))
+
+
+def submit_item_for_rented_machine(run: DirectedRun) -> None:
+    run.send(AddWork("report", "report", template="run", needs=Needs(gpus=1, vram_bytes=(OFFERED_GIB - 1) * GIB)))
+
+
+def rent_machines_with_too_little_memory(run: DirectedRun) -> None:
+    start_autoscaling_cluster(run)
+    run.provider.delivered_gib = OFFERED_GIB - 1.5
+    submit_item_for_rented_machine(run)
+    run.wait_until(run.provider.list_machines)
+    run.run_for(minutes=150)
+
+
+def submit_pilot_that_fails(run: DirectedRun) -> None:
+    start_autoscaling_cluster(run)
+    run.provider.has_queue = True
+    run.provider.queue.fates = repeat(("failed", 10**6))
+    submit_item_for_rented_machine(run)
+    run.wait_until(lambda: run.provider.queue.pilots)
+    run.run_for(minutes=35)
+
+
+def reclaim_rented_machine(run: DirectedRun) -> None:
+    start_autoscaling_cluster(run)
+    submit_item_for_rented_machine(run)
+    job = run.wait_for_running_job("report")
+    del run.world.machines[job.peer]
+    run.send(CancelWork(job.work, REASON))
+    run.shut_down()
+
+
+def lose_pods_before_they_register(run: DirectedRun) -> None:
+    """One pod obtains its token before the upgrade that introduces the deadline, and one pod after it."""
+    run.start_cluster(gpu_nodes=0, level=REGISTRATION_DEADLINES - 1)
+    _lose_unregistered_pod(run, "pod-1")
+    run.administrator.raise_feature_level()
+    _lose_unregistered_pod(run, "pod-2")
+    run.shut_down()
+
+
+def _lose_unregistered_pod(run: DirectedRun, name: str) -> None:
+    pod = Machine(name, build_facts(name), is_ephemeral=True, join_token=POD_JOIN_TOKEN, stops_before_joining=True)
+    run.world.machines[name] = pod
+    run.wait_until(lambda: pod.token_digest)
+    del run.world.machines[name]
+
+
+def train_beside_hanging_node(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.add_config()
+    run.wait_for_champion()
+    run.add_bad_node(Defect.HANGS)
+    run.require_new_models()

@@ -1,0 +1,172 @@
+"""The simulated system and its oracle, which random runs and directed scenarios share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from statemachine.query_results import Alarm
+from tests.simulation.cluster.administrator import Administrator
+from tests.simulation.cluster.agents import Agents
+from tests.simulation.cluster.cloud import Provider, Scaling
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.oracle.alerts import AlertsOracle
+from tests.simulation.cluster.oracle.champions import ChampionOracle
+from tests.simulation.cluster.oracle.checkpoints import CheckpointOracle
+from tests.simulation.cluster.oracle.command_runs import CommandOracle
+from tests.simulation.cluster.oracle.conditions import ConditionsOracle
+from tests.simulation.cluster.oracle.deletions import DeletionOracle
+from tests.simulation.cluster.oracle.files import FileOracle
+from tests.simulation.cluster.oracle.growth import GrowthOracle
+from tests.simulation.cluster.oracle.leftovers import list_leftovers
+from tests.simulation.cluster.oracle.pauses import PauseOracle
+from tests.simulation.cluster.oracle.pilots import PilotOracle
+from tests.simulation.cluster.oracle.progress import ProgressOracle
+from tests.simulation.cluster.oracle.requirements import RequirementsOracle
+from tests.simulation.cluster.oracle.retries import RetriesOracle
+from tests.simulation.cluster.oracle.spending import SpendingOracle
+from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.oracle.verdicts import VerdictOracle
+from tests.simulation.cluster.programs import Programs
+from tests.simulation.cluster.scenario import CONFIGS
+from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.units import HOUR_MS
+from tests.simulation.cluster.world import World
+from tests.statemachine.invariants import check_indexes, check_rows
+
+#: Lower values for the sizes at which the code for large clusters takes over, by module and name.
+THRESHOLDS = {
+    "statemachine.table_copies.LARGE_TABLE_ROWS": 1,
+    "statemachine.table_copies.MAX_WRITES": 20,
+    "statemachine.snapshot_format.FRAME_ROWS": 16,
+    "statemachine.indexes.sorted_tuples._MAX_BLOCK_SIZE": 8,
+    "statemachine.deletion.config_rows.PURGE_BATCH_ROWS": 10,
+    "statemachine.machine.MAX_DEADLINES_PER_ENTRY": 3,
+    "ringrift_cluster.controllers.training.train.MAX_FILES": 8,
+    "ringrift_cluster.controllers.garbage_collection.MAX_EXPIRED": 15,
+    "ringrift_cluster.scheduler.placement.MAX_PLACEMENTS": 6,
+    "ringrift_cluster.scheduler.node_selection.MAX_TIED_NODES": 2,
+}
+#: The time without faults in which every config must produce a model, whatever the alerts say.
+RECOVERY_HOURS = 3
+#: The time after the shutdown in which every token, machine and test must end.
+SHUTDOWN_HOURS = 5
+
+
+class Simulation:
+    def __init__(self, world: World, provider: Provider, loop: asyncio.AbstractEventLoop) -> None:
+        self.world = world
+        self.programs = programs = Programs(world)
+        self.storage = storage = Storage(world)
+        self.agents = Agents(world, storage, programs)
+        self.provider = provider
+        self.pilots = PilotOracle(world, self.provider.queue)
+        self._scaling = Scaling(world, self.provider, loop)
+        training = TrainingOracle(world, programs)
+        self._files = FileOracle(world, training)
+        self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
+        self.progress = ProgressOracle(world, training)
+        self._spending = SpendingOracle(world, self.provider)
+        self._conditions = ConditionsOracle(world)
+        self._champions = ChampionOracle(world)
+        self._verdicts = VerdictOracle(world, programs)
+        self._requirements = RequirementsOracle(world)
+        self._deletions = DeletionOracle(world)
+        self._pauses = PauseOracle(world, CONFIGS)
+        self._growth = GrowthOracle(world, programs)
+        self._alerts = AlertsOracle(world)
+        self.administrator = Administrator(world, storage, programs, training, self._spending)
+        self._alert_kinds: set[str] = set()
+        self.agents.start_observers.append(training.observe_start)
+        retries = RetriesOracle(world)
+        self.agents.start_observers.append(retries.observe_start)
+        commands = CommandOracle(world)
+        self.agents.start_observers.append(commands.observe_start)
+        storage.eviction_observers.append(self._files.observe_eviction)
+        self.provider.termination_observers += [self._files.observe_termination, self._spending.observe_termination]
+        self.administrator.restore_observers += [
+            training.observe_restore,
+            self._files.observe_restore,
+            self._checkpoints.observe_restore,
+            self._champions.observe_restore,
+            self._conditions.observe_restore,
+            self._deletions.observe_restore,
+            commands.observe_restore,
+            retries.observe_restore,
+            self._spending.observe_restore,
+            self._pauses.observe_restore,
+            self.pilots.restart_deadlines,
+        ]
+
+    def require_new_models(self) -> None:
+        """Run until every config has produced another model. No alert excuses a config that fails to."""
+        started_at_ms = self.world.now_ms
+        self._run_until(RECOVERY_HOURS, lambda: not self.progress.list_configs_without_model(started_at_ms))
+        if self.world.findings.by_rule:
+            return
+        for key in self.progress.list_configs_without_model(started_at_ms):
+            self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
+
+    def shut_down(self) -> None:
+        self.administrator.shut_down()
+        self.progress.stop()
+        self._run_until(SHUTDOWN_HOURS, lambda: not any(list_leftovers(self.world)))
+        leftovers = list(list_leftovers(self.world))
+        if leftovers and not self.world.findings.by_rule:
+            self.world.findings.report(Rule.LEFTOVERS, f"after {SHUTDOWN_HOURS} hours: {', '.join(leftovers)}")
+
+    def _run_until(self, max_hours: float, is_done: Callable[[], bool]) -> None:
+        end_ms = self.world.now_ms + max_hours * HOUR_MS
+        while self.world.now_ms < end_ms and not is_done() and not self.world.findings.by_rule:
+            self.step()
+
+    def step(self) -> None:
+        world = self.world
+        world.advance_clock()
+        self.agents.step()
+        world.cluster.run_controllers()
+        self._scaling.step()
+        self._files.check_step()
+        self._checkpoints.check_step()
+        self._conditions.check_step()
+        self._verdicts.check_step()
+        self._pauses.check_step()
+        self._deletions.check_step()
+        self._growth.check_step()
+        self.pilots.check_step()
+        if world.is_due_every(minutes=5):
+            self._champions.check_periods()
+            self._requirements.check_pending_items()
+            self._handle_alerts(collect_active_alarms(world.state))
+        if world.is_due_every(minutes=180):
+            check_rows(world.state)
+            check_indexes(world.state)
+
+    def _handle_alerts(self, alerts: tuple[Alarm, ...]) -> None:
+        for alert in alerts:
+            if alert.kind not in self._alert_kinds:
+                self.world.record_event(f"alert {alert.kind}", alert.sentence)
+        self._alert_kinds = {alert.kind for alert in alerts}
+        self.progress.check_alerts(alerts)
+        self._spending.check_alerts(alerts)
+        self.pilots.check_alerts(alerts)
+        self.administrator.respond_to_alerts(alerts)
+
+
+@contextmanager
+def adapt_product(seed: int) -> Iterator[None]:
+    """Lower the size thresholds, seed the autoscaler's secrets and silence its log."""
+    secrets = random.Random(seed)
+    with ExitStack() as stack:
+        for name, value in THRESHOLDS.items():
+            stack.enter_context(patch(name, value))
+        stack.enter_context(
+            patch("ringrift_cluster.autoscaler.execution.generate_secret", lambda: secrets.randbytes(32).hex())
+        )
+        stack.enter_context(patch.object(logging.getLogger("ringrift.scaling"), "disabled", True))
+        yield
