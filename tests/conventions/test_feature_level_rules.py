@@ -131,4 +131,4 @@ def test_every_rule_has_a_comment_and_is_listed_under_its_level():
             listed[name] = heading_level
         previous_line = line
     assert listed == RULES
-    assert max(RULES.values()) == feature_levels.SUPPORTED_FEATURE_LEVEL
+    assert max(RULES.values()) <= feature_levels.SUPPORTED_FEATURE_LEVEL

@@ -114,10 +114,10 @@ WITH_A_LATER_FIELD: list[Any] = [
 @pytest.mark.parametrize("value", WITH_A_LATER_FIELD, ids=json.dumps)
 def test_a_field_above_the_clusters_level_is_refused_in_the_words_of_the_release_without_it(value):
     with older():
-        before = given()
+        before = given(level=LATER - 1)
         said = before.assert_refused(changed(value), Code.INVALID, NAME)
     with release():
-        after = given()
+        after = given(level=LATER - 1)
         assert after.assert_refused(changed(value), Code.INVALID) == said
     assert before.machine.chain == after.machine.chain
 
@@ -149,9 +149,9 @@ _histories = strategies.lists(
 @hypothesis.given(_histories)
 def test_two_releases_agree_on_every_change_at_the_older_level(commands):
     with older():
-        before = given().when(*commands)
+        before = given(level=LATER - 1).when(*commands)
     with release(extra=Part):
-        after = given().when(*commands)
+        after = given(level=LATER - 1).when(*commands)
     assert before.results == after.results
     assert before.machine.chain == after.machine.chain
     assert before.state.settings == after.state.settings
@@ -159,7 +159,7 @@ def test_two_releases_agree_on_every_change_at_the_older_level(commands):
 
 def test_a_field_is_taken_once_the_level_is_raised():
     with release():
-        cluster = given(RaiseFeatureLevel(LATER))
+        cluster = given(level=LATER)
         cluster.apply_steps(changed({"part": {"colour": "blue"}, "limit": 7}))
         cluster.assert_refused(changed({"part": {}, "limit": 10}), Code.INVALID, "limit")
         held: Any = cluster.copy_via_snapshot().state.controller("x")
@@ -168,7 +168,7 @@ def test_a_field_is_taken_once_the_level_is_raised():
 
 def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
     with release(extra=Part):
-        cluster = given()
+        cluster = given(level=LATER - 1)
         assert "extra" not in cluster.assert_refused(changed("{}", "extra/x"), Code.INVALID).replace("'extra/x'", "")
         assert settings_codec.required_feature_level("extra/x", Part()) == LATER
         assert cluster.apply_steps(RaiseFeatureLevel(LATER), changed("{}", "extra/x")) == {"version": 1}
@@ -179,7 +179,7 @@ def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
 )
 def test_a_release_below_the_clusters_level_stops_at_a_setting_that_it_does_not_know(wrap):
     with release():
-        cluster = given(RaiseFeatureLevel(LATER), changed({"part": {}}))
+        cluster = given(changed({"part": {}}), level=LATER)
         cluster.apply_steps(IdempotentCommand("r0", 60_000, changed({"part": {"size": 1}}, "controller/y")))
         cluster.when(wrap(changed({"part": {}, "limit": 7})))
     with older():
@@ -194,7 +194,7 @@ def test_a_release_below_the_clusters_level_stops_at_a_setting_that_it_does_not_
 
 def test_a_snapshot_with_a_setting_that_a_release_does_not_know_says_so():
     with release():
-        cluster = given(RaiseFeatureLevel(LATER), changed({"part": {}, "limit": 7}))
+        cluster = given(changed({"part": {}, "limit": 7}), level=LATER)
     with older(), pytest.raises(SnapshotDamaged, match=r"controller/x.*`limit`"):
         cluster.copy_via_snapshot()
 
@@ -203,7 +203,7 @@ def test_an_encoded_setting_needs_only_the_level_of_its_values():
     usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Resources(gpus=1))
     assert minimum_feature_level(usual) == 1
     with older():
-        assert given().apply_steps(changed(settings_codec.encode(usual)))
+        assert given(level=LATER - 1).apply_steps(changed(settings_codec.encode(usual)))
     for later in (
         Now(Part(), limit=6),
         Now(Part(colour="blue")),
@@ -214,7 +214,7 @@ def test_an_encoded_setting_needs_only_the_level_of_its_values():
         assert minimum_feature_level(later) == LATER
         assert msgspec.json.decode(settings_codec.encode(later), type=Now) == later
         with older():
-            given().assert_refused(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
+            given(level=LATER - 1).assert_refused(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
 
 
 def test_a_shape_without_later_fields_is_the_same_at_every_level():

@@ -47,6 +47,7 @@ from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
 from statemachine.evaluation.elo import compute_rankings, get_config_match_results
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
@@ -97,9 +98,9 @@ participants = st.sampled_from([*(participant(m) for m in MODELS), "random", "he
 
 
 class Histories(RuleBasedStateMachine):
-    def __init__(self) -> None:
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         super().__init__()
-        self.cluster = StateMachineCluster()
+        self.cluster = StateMachineCluster(level=level)
         self.twin: StateMachineCluster | None = None
         self.games: dict[str, int] = dict.fromkeys(CONFIGS, 0)
         self.counted: set[int] = set()
@@ -516,7 +517,7 @@ class Histories(RuleBasedStateMachine):
                 "l": LeavePeer(peer, number),
                 "p": PauseCluster(True, "test"),
                 "q": PauseCluster(False),
-                "f": RaiseFeatureLevel(1 + number),
+                "f": RaiseFeatureLevel(min(BASE_LEVEL + 2 * number, SUPPORTED_FEATURE_LEVEL)),
             }[verb]
         )
 
@@ -588,3 +589,8 @@ TestHistories.settings = settings(max_examples=20, stateful_step_count=50, suppr
 @pytest.mark.long("test-fuzz")
 def test_many_more_histories() -> None:
     run_state_machine_as_test(Histories, settings=settings(TestHistories.settings, max_examples=200))
+
+
+@pytest.mark.long("test-fuzz")
+def test_histories_that_start_at_the_first_level() -> None:
+    run_state_machine_as_test(lambda: Histories(level=BASE_LEVEL), settings=TestHistories.settings)

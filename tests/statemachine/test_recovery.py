@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from statemachine.cluster.tombstones import RECOVERY_FENCE_JUMP
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.machine import MAX_EARLIER_IDS
 from statemachine.types import VoterInfo
@@ -92,7 +92,7 @@ def test_no_fence_is_given_out_twice():
 
 
 def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():
-    cluster = given(RaiseFeatureLevel(5))
+    cluster = given()
     ids = [f"{number:024x}" for number in range(MAX_EARLIER_IDS + 2)]
     for previous_id in ids:
         cluster.machine.begin_new_cluster("n" * 24, FIRST, "a test", previous_id)
@@ -100,6 +100,6 @@ def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():
 
 
 def test_a_recovery_below_level_5_writes_a_cluster_row_that_earlier_releases_know():
-    cluster = given(RaiseFeatureLevel(4))
+    cluster = given(level=EARLIER_CLUSTER_IDS - 1)
     cluster.machine.begin_new_cluster("n" * 24, FIRST, "a test", "o" * 24)
     assert cluster.state.cluster.earlier_ids is UNSET

@@ -6,11 +6,10 @@ import pytest
 
 from statemachine import table_copies
 from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.entries import decode_entry
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SORTED_HOLDER_REMOVAL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.txn import Txn
 from tests.support.histories import generate_history
@@ -30,7 +29,7 @@ def _every_table_is_large(monkeypatch):
 def cluster_with_files(level: int) -> StateMachineCluster:
     games = (AddGames(digest, 1, CONFIG, "pod", 1) for digest in (FIRST, SECOND))
     model = RegisterArtifact(MODEL, 1, "model", CONFIG, "a")
-    return given(RaiseFeatureLevel(level), join_node("a"), join_node("pod"), *games, model)
+    return given(join_node("a"), join_node("pod"), *games, model, level=level)
 
 
 def row_order(machine: StateMachine) -> dict[str, list[str]]:
@@ -44,7 +43,7 @@ def reverse_unordered_tables(machine: StateMachine) -> None:
             table[key] = table.pop(key)
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [SORTED_HOLDER_REMOVAL - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_snapshot_after_a_refused_removal_gives_an_identical_replica(level):
     cluster = cluster_with_files(level)
     restore_from_snapshot(cluster.machine)  # The first snapshot creates the copies of the tables.
@@ -58,7 +57,7 @@ def test_a_snapshot_after_a_refused_removal_gives_an_identical_replica(level):
 
 
 def test_the_removal_of_a_node_does_not_depend_on_the_order_of_its_files():
-    cluster = cluster_with_files(5)
+    cluster = cluster_with_files(SUPPORTED_FEATURE_LEVEL)
     twin = cluster.copy_via_snapshot()
     reverse_unordered_tables(twin.machine)
     for replica in (cluster, twin):

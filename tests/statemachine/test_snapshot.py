@@ -11,7 +11,7 @@ import pytest
 from statemachine import snapshot_format
 from statemachine.commands import IdempotentCommand
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.configs import PauseConfig
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.gauntlets import StartGauntlet
@@ -23,6 +23,7 @@ from statemachine.commands.searches import StartOptionSearch, StartSearch
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork
 from statemachine.deletion.resources import plan_deletion
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
@@ -53,7 +54,6 @@ from tests.support.state_machine import send_heartbeats as heartbeat
 def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
     cluster = given(
-        RaiseFeatureLevel(5),
         define_template(),
         define_game_config(),
         join_node("a", gpus=1),
@@ -127,7 +127,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     }
     assert (machine.index, machine.term, machine.chain) == (cluster.index, 1, cluster.machine.chain)
     assert head.rows == {name: len(rows) for name, rows in cluster.state.tables.items()}
-    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), 5)
+    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), SUPPORTED_FEATURE_LEVEL)
 
 
 def test_a_row_is_kept_under_the_key_it_knows():

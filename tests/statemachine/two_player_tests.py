@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.reviews import RecheckVerdict
 from statemachine.evaluation import reviews
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.matches import Match
 from statemachine.schema.reviews import Review
 from statemachine.tallies import sum_node_results, total_games
@@ -36,16 +36,16 @@ NODES = ("node1", "node2", "node3")
 TWO_WON_PAIRS = build_pair_result(NEW, OLD, wins=2)
 
 
-def start_tests(level: int = 5) -> StateMachineCluster:
+def start_tests(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Return a cluster of three nodes in which both tests compare the candidate `new` with the champion `old`."""
     cluster = given(
-        RaiseFeatureLevel(level),
         *(join_node(node) for node in NODES),
         *train_candidate("old"),
         *train_candidate("new"),
         PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")),
         StartGauntlet(GATE, CONFIG, digest_of("new"), OLD, floor_games=4),
         StartPlan(AB_TEST, CONFIG, Format.SEQUENTIAL, (NEW, OLD), 400),
+        level=level,
     )
     return cluster.advance_time(1)
 

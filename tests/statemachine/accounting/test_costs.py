@@ -6,8 +6,8 @@ import pytest
 
 from statemachine import settings as st
 from statemachine.accounting import costs
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
+from statemachine.feature_levels import PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import Cost
 from statemachine.types import Needs
 from tests.support.state_machine import add_work, assign_work, change_setting, complete_job, given, join_node, start_job
@@ -19,9 +19,9 @@ def machine(name="a", **fields):
     return change_setting(f"machine/{name}", st.Machine(**fields))
 
 
-def an_hour_on(facts, needs, gpus=(), *steps):
+def an_hour_on(facts, needs, gpus=(), *steps, level=SUPPORTED_FEATURE_LEVEL):
     cluster = given(
-        RaiseFeatureLevel(3), join_node("a", **facts), *steps, add_work("w", needs=needs), assign_work("w", "a", gpus)
+        join_node("a", **facts), *steps, add_work("w", needs=needs), assign_work("w", "a", gpus), level=level
     )
     cluster.apply_steps(start_job("w"))
     cluster.advance_time(HOUR, beating=("a",)).apply_steps(complete_job("w"))
@@ -73,8 +73,15 @@ def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     cluster.advance_time(HOUR)
     lost = cluster.state.jobs["lost.1"]
     assert (lost.actual, costs.job_cost(cluster.state, lost)) == ("lost", Cost())
-    cluster.apply_steps(RemovePeer("a"))
-    assert costs.job_cost(cluster.state, job) == Cost(HOUR, 0, HOUR), "nobody knows how large the machine was"
+
+
+@pytest.mark.parametrize(
+    ("level", "cost"), [(PRICE_HISTORY - 1, Cost(HOUR, 0, HOUR)), (SUPPORTED_FEATURE_LEVEL, Cost(HOUR, 10 * HOUR))]
+)
+def test_the_job_of_a_removed_node_is_priced_only_from_a_price_history(level, cost):
+    cluster = an_hour_on({"slots": 1}, Needs(), (), machine(cents=10), level=level)
+    cluster.advance_time(HOUR).apply_steps(RemovePeer("a"))
+    assert costs.job_cost(cluster.state, cluster.job("w")) == cost
 
 
 def test_sums_stay_numbers_that_the_log_can_hold():

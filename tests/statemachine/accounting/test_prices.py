@@ -10,6 +10,7 @@ from statemachine import settings as st
 from statemachine.accounting import costs, prices
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
+from statemachine.feature_levels import PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import Cost
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
@@ -19,9 +20,9 @@ from tests.support.state_machine import add_work, assign_work, change_setting, c
 MINUTE = 60_000
 
 
-def running_job(*steps, level=4):
+def running_job(*steps, level=SUPPORTED_FEATURE_LEVEL):
     job_steps = (add_work("w", needs=Needs()), assign_work("w", "a"), start_job("w"))
-    return given(RaiseFeatureLevel(level), join_node("a", slots=1, feature_level=4), *steps, *job_steps)
+    return given(join_node("a", slots=1), *steps, *job_steps, level=level)
 
 
 def job_cost(cluster):
@@ -53,16 +54,16 @@ def test_the_first_price_also_applies_to_earlier_time():
 
 def test_the_history_starts_at_level_4_with_the_current_price():
     rentals = change_setting("rentals", st.Rentals({"booting": st.Rental("l4", 12, 0)}))
-    cluster = running_job(join_node("dead"), machine(cents=7), rentals, level=3)
+    cluster = running_job(join_node("dead"), machine(cents=7), rentals, level=PRICE_HISTORY - 1)
     cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(complete_job("w"))
     assert not cluster.state.prices
-    cluster.apply_steps(RaiseFeatureLevel(4), machine(cents=70))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), machine(cents=70))
     assert job_cost(cluster) == Cost(10 * MINUTE, 70 * MINUTE)
     assert (billed_flags(cluster, "dead"), billed_flags(cluster, "booting")) == ([True, False], [True])
 
 
 def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
-    cluster = given(RaiseFeatureLevel(4), machine(cents=1), machine("absent", cents=1), join_node("a"), join_node("a"))
+    cluster = given(machine(cents=1), machine("absent", cents=1), join_node("a"), join_node("a"))
     cluster.advance_time(10 * MINUTE)
     cluster.advance_time(MINUTE, beating=("a",))
     assert billed_flags(cluster) == [True, False, True]
@@ -82,9 +83,7 @@ def test_a_rented_machine_has_its_exact_price_until_the_provider_raises_it(renta
 
 def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypatch):
     retention = change_setting("retention", st.Retention(work_ms=MINUTE))
-    cluster = given(
-        RaiseFeatureLevel(4), retention, join_node("a"), join_node("gone"), machine(cents=1), machine(cents=2)
-    )
+    cluster = given(retention, join_node("a"), join_node("gone"), machine(cents=1), machine(cents=2))
     cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(join_node("new"), machine(cents=3))
     assert sorted(cluster.state.prices) == ["a", "new"]
     assert [period.microcents for period in cluster.state.prices["a"].periods] == [2_000_000, 3_000_000]
@@ -99,7 +98,7 @@ def test_a_new_machine_deletes_expired_histories_without_a_scan_of_all_machines(
             raise AssertionError("a scan per join takes quadratic time when a fleet joins")
 
     retention = change_setting("retention", st.Retention(work_ms=5 * MINUTE))
-    cluster = given(RaiseFeatureLevel(4), retention, *map(join_node, ("a", "gone", "recent", "returned")))
+    cluster = given(retention, *map(join_node, ("a", "gone", "recent", "returned")))
     cluster.advance_time(10 * MINUTE, beating=("a", "recent")).advance_time(4 * MINUTE, beating=("a",))
     rows = cluster.machine._txn.prices.rows = RowsWithoutIteration()
     rows.data = cluster.state.prices
@@ -110,7 +109,11 @@ def test_a_new_machine_deletes_expired_histories_without_a_scan_of_all_machines(
 
 @pytest.mark.parametrize(
     ("value", "level"),
-    [('{"price_per_hour":"0.5"}', 3), ('{"price_per_hour":"1e3"}', 4), ('{"price_per_hour":"0.5","cents":1}', 4)],
+    [
+        ('{"price_per_hour":"0.5"}', PRICE_HISTORY - 1),
+        ('{"price_per_hour":"1e3"}', SUPPORTED_FEATURE_LEVEL),
+        ('{"price_per_hour":"0.5","cents":1}', SUPPORTED_FEATURE_LEVEL),
+    ],
 )
 def test_an_invalid_price_is_refused(value, level):
     with pytest.raises(ValueError, match="price_per_hour"):
@@ -118,7 +121,7 @@ def test_an_invalid_price_is_refused(value, level):
 
 
 def test_the_currency_is_a_setting():
-    assert given(RaiseFeatureLevel(4), change_setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
+    assert given(change_setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
 
 
 def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
@@ -129,7 +132,7 @@ def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
         assign_work("w", "a"),
         start_job("w"),
     )
-    cluster = given(RaiseFeatureLevel(3), *steps)
+    cluster = given(*steps, level=PRICE_HISTORY - 1)
     cluster.advance_time(2, beating=("a",)).advance_time(1).apply_steps(complete_job("w"))
     expected = job_cost(cluster)
     assert expected == Cost(3, 1)
@@ -141,7 +144,7 @@ def test_a_pilot_is_not_billed_while_it_is_queued():
     def pilot(**times):
         return change_setting("rentals", st.Rentals({"a": st.Rental("l4", 100, 0, **times)}))
 
-    cluster = given(RaiseFeatureLevel(4), pilot(queued_ms=1))
+    cluster = given(pilot(queued_ms=1))
     assert not cluster.state.prices
     cluster.apply_steps(pilot(queued_ms=1, started_ms=2), pilot(queued_ms=3))
     assert billed_flags(cluster) == [True, False]

@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 
 from statemachine.accounting import speeds
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs
@@ -37,7 +37,7 @@ def rules(job_ms: int = 10 * MINUTE) -> Step:
 
 
 def learning(*steps: Step) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(2), rules(), join_node("a", slots=8, gpus=2), *steps)
+    return given(rules(), join_node("a", slots=8, gpus=2), *steps)
 
 
 def played(
@@ -74,7 +74,9 @@ def test_a_job_is_not_measured_if_another_job_joined_its_gpu():
 def test_no_speed_is_recorded_at_level_1():
     stage = Stage(template="run")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
-    cluster = given(change_setting(f"config/{CONFIG}", config), join_node("a", slots=8, gpus=2))
+    cluster = given(
+        change_setting(f"config/{CONFIG}", config), join_node("a", slots=8, gpus=2), level=SPEED_MEASUREMENT - 1
+    )
     played(cluster, "first", games=10, minutes=1)
     assert cluster.state.totals[CONFIG].games == 10
     assert not cluster.state.speeds
@@ -155,7 +157,10 @@ def test_without_a_time_a_job_plays_what_its_config_says(config, games):
 
 def test_below_feature_level_2_nothing_is_learnt():
     cluster = given(
-        join_node("a", gpus=1), add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",))
+        join_node("a", gpus=1),
+        add_work("w", params={"games": "auto"}, needs=SHARED),
+        assign_work("w", "a", ("gpu0",)),
+        level=SPEED_MEASUREMENT - 1,
     )
     assert cluster.job("w").games is UNSET
     cluster.apply_steps(start_job("w"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from statemachine import settings as st
 from statemachine.accounting import usage
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Usage
 from statemachine.types import Needs
 from tests.support.state_machine import (
@@ -24,7 +23,7 @@ SHARED = Needs(gpus=1, vram_bytes=2**30)
 
 
 def test_jobs_count_their_time_whether_they_succeed_or_fail():
-    cluster = given(RaiseFeatureLevel(2), join_node("a"), add_work("good"), assign_work("good", "a"), start_job("good"))
+    cluster = given(join_node("a"), add_work("good"), assign_work("good", "a"), start_job("good"))
     cluster.advance_time(2 * MINUTE, beating=("a",)).apply_steps(complete_job("good", 7))
     cluster.apply_steps(add_work("bad"), assign_work("bad", "a"), start_job("bad"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(fail_job("bad"))
@@ -35,7 +34,7 @@ def test_jobs_count_their_time_whether_they_succeed_or_fail():
 
 
 def test_jobs_that_share_a_gpu_share_its_time():
-    cluster = given(RaiseFeatureLevel(2), join_node("a", gpus=1))
+    cluster = given(join_node("a", gpus=1))
     for name in ("one", "two"):
         cluster.apply_steps(add_work(name, needs=SHARED), assign_work(name, "a", ("gpu0",)), start_job(name))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("two"))
@@ -44,7 +43,7 @@ def test_jobs_that_share_a_gpu_share_its_time():
 
 
 def test_a_lost_job_counts_nothing():
-    cluster = given(RaiseFeatureLevel(2), join_node("a"), add_work("w"), assign_work("w", "a"), start_job("w"))
+    cluster = given(join_node("a"), add_work("w"), assign_work("w", "a"), start_job("w"))
     cluster.advance_time(400_000)
     assert cluster.status("w") == "pending"
     assert not cluster.state.usage
@@ -57,6 +56,6 @@ def test_usage_decays_by_half_after_an_hour():
 
 
 def test_a_kind_of_work_that_the_setting_does_not_name_has_the_default_share():
-    cluster = given(RaiseFeatureLevel(2), change_setting("schedule", st.Schedule({"export": 5, "default": 2})))
+    cluster = given(change_setting("schedule", st.Schedule({"export": 5, "default": 2})))
     assert [cluster.state.schedule.weight_of_work_type(kind) for kind in ("export", "selfplay")] == [5, 2]
     assert st.Schedule({"export": 5}).weight_of_work_type("selfplay") == 15

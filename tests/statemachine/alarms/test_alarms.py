@@ -6,7 +6,6 @@ import msgspec
 
 from statemachine import settings as st
 from statemachine.alarms.current import active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
@@ -52,7 +51,7 @@ def test_items_that_failed_for_good_are_an_alarm() -> None:
 def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> None:
     stage = Stage(template="mine")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
-    cluster = given(RaiseFeatureLevel(3), join_node("trainer"), change_setting(f"config/{CONFIG}", config))
+    cluster = given(join_node("trainer"), change_setting(f"config/{CONFIG}", config))
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
     assert mentions(alarm.sentence, CONFIG, "template/mine")
@@ -88,7 +87,6 @@ def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
 
 def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
     cluster = given(
-        RaiseFeatureLevel(2),
         define_template(),
         define_game_config(),
         *train_candidate("old"),
@@ -116,7 +114,6 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
 
 def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_next_promotion() -> None:
     cluster = given(
-        RaiseFeatureLevel(2),
         define_template(),
         define_game_config(),
         *train_candidate("old"),

@@ -10,7 +10,6 @@ import pytest
 from statemachine.alarms import deviations
 from statemachine.alarms.current import active_alarms
 from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, list_recent_match_results_by_node
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
 from statemachine.state import State
@@ -170,7 +169,7 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
 
 def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
     """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
-    cluster = given(RaiseFeatureLevel(2), join_node("a"), join_node("b"), define_game_config())
+    cluster = given(join_node("a"), join_node("b"), define_game_config())
     cluster.apply_steps(add_work("e", "evaluation"), assign_work("e", "a"), complete_job("e", match=first))
     (name,) = cluster.state.matches
     again = add_work("audit/1", "audit", params={"audited": name})

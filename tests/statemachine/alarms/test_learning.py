@@ -14,7 +14,7 @@ from statemachine.alarms.learning import (
     latest_training_metrics,
     poor_training_progress_alarms,
 )
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.query_results import Alarm
@@ -44,9 +44,7 @@ MINUTE_MS = 60_000
 
 def learning(*trainings: dict[str, str]) -> StateMachineCluster:
     """Build a cluster with a champion and one trained model for each set of metrics."""
-    cluster = given(
-        RaiseFeatureLevel(2), define_template(), define_game_config(), *train_candidate("first", work_type="initial")
-    )
+    cluster = given(define_template(), define_game_config(), *train_candidate("first", work_type="initial"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     for number, metrics in enumerate(trainings):
         train(cluster, f"m{number}", metrics)

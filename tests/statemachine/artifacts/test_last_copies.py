@@ -12,7 +12,6 @@ from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact, ReportCorruptCopy
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PREEMPTED
@@ -26,7 +25,7 @@ DRAIN = DrainPeer("w", True)
 
 def holding(*steps, kind: str = "model") -> StateMachineCluster:
     """A cluster in which node `w` has a file of 500 bytes."""
-    return given(RaiseFeatureLevel(4), join_node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
+    return given(join_node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
 
 
 def targets(cluster: StateMachineCluster) -> list[str]:
@@ -41,7 +40,6 @@ def alert(cluster: StateMachineCluster, kind: str) -> Alarm | None:
 def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
     rng = random.Random(seed)
     cluster = given(
-        RaiseFeatureLevel(4),
         *(join_node(name) for name in ("a", "b", "drained", "dead", "ending")),
         join_node("preempted", not_ready=f"{PREEMPTED}: soon"),
         replace(join_node("ssh"), role="ssh"),

@@ -9,7 +9,6 @@ import pytest
 from statemachine import queries
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import LeavePeer
@@ -24,7 +23,7 @@ CHAMPION, FORMER, CANDIDATE = ModelStatus.CHAMPION, ModelStatus.FORMER, ModelSta
 
 
 def cluster_with(*steps: Any) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), join_node("a"), join_node("b"), *steps)
+    return given(join_node("a"), join_node("b"), *steps)
 
 
 def model(digest: str, config: str = CONFIG, **fields: Any) -> RegisterOrphan:

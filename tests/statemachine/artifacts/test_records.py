@@ -9,7 +9,8 @@ from ringrift_cluster.api.routes.games import list_game_files
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.protocol.games import GamesFilter
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import GAME_RECORDS, SUPPORTED_FEATURE_LEVEL
+from statemachine.settings import Retention
 from statemachine.settings.templates import OutputRule
 from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
@@ -17,6 +18,7 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     build_pair_result,
+    change_setting,
     define_game_config,
     define_template,
     digest_of,
@@ -29,9 +31,9 @@ from tests.support.state_machine import (
 SGF = replace(games_file("sgf", 10), kind="records")
 
 
-def with_games(level: int = 4) -> StateMachineCluster:
+def with_games(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"))
+    cluster = given(define_template(), define_game_config(), join_node("a"), level=level)
     cluster.apply_steps(*run_work(add_work("play"), games=10, outputs=(games_file("rows", 10), SGF)))
     cluster.apply_steps(
         *run_work(
@@ -41,7 +43,9 @@ def with_games(level: int = 4) -> StateMachineCluster:
     return cluster
 
 
-@pytest.mark.parametrize(("level", "expected"), [(3, ["rows.npz", "match.npz"]), (4, ["rows.npz"])])
+@pytest.mark.parametrize(
+    ("level", "expected"), [(GAME_RECORDS - 1, ["rows.npz", "match.npz"]), (SUPPORTED_FEATURE_LEVEL, ["rows.npz"])]
+)
 def test_evaluation_games_stay_out_of_the_window_from_level_4(level: int, expected: list[str]) -> None:
     assert [file.name for file in select_training_window(with_games(level).state, CONFIG, 100)] == expected
 
@@ -66,6 +70,7 @@ def test_the_listing_shows_each_game_once() -> None:
 
 def test_records_expire_with_their_work_item_but_uploads_do_not() -> None:
     cluster = with_games()
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)))
     cluster.apply_steps(RegisterArtifact(digest_of("upload"), 1, "records", CONFIG, "a"))
     assert not list(find_expired_artifacts(cluster.state))
     cluster.advance_time(cluster.state.retention.work_ms + 1)

@@ -16,10 +16,10 @@ from statemachine.commands.artifacts import (
     RequestSync,
 )
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
-from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer
 from statemachine.errors import Code, Done, Rejected
+from statemachine.feature_levels import RELEASE_REQUIRES_REMAINING_COPY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PREEMPTED
 from statemachine.settings import Machine, Rented, Retention
 from statemachine.types import Evidence, Input
@@ -176,9 +176,7 @@ def test_a_model_is_kept_until_it_is_rejected():
     cluster = given(*train_candidate("m"), *train_candidate("n"))
     m = digest_of("m")
     cluster.assert_refused(ForgetArtifact(m), Code.CONFLICT, m, "candidate")
-    cluster.apply_steps(
-        StartGauntlet("g", CONFIG, m, "random"), ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
-    )
+    cluster.apply_steps(RefuseModel(CONFIG, m, "it cannot play"))
     cluster.apply_steps(ForgetArtifact(m))
     assert m in cluster.state.models
 
@@ -281,17 +279,17 @@ def test_all_nodes_see_a_file_scan_request():
 
 
 LEAVING = {
-    "ephemeral": JoinEphemeralPeer(*astuple(join_node("b", feature_level=5))),
-    "preempted": join_node("b", feature_level=5, not_ready=f"{PREEMPTED}: in two minutes"),
+    "ephemeral": JoinEphemeralPeer(*astuple(join_node("b"))),
+    "preempted": join_node("b", not_ready=f"{PREEMPTED}: in two minutes"),
     "terminating": change_setting("machine/b", Machine(rented=Rented("gpu", ending="idle"))),
 }
 
 
 @pytest.mark.parametrize("leaving", LEAVING.values(), ids=LEAVING)
 def test_a_copy_on_a_leaving_node_allows_no_release_from_level_5_on(leaving):
-    cluster = given(RaiseFeatureLevel(4), join_node("a", feature_level=5), join_node("b", feature_level=5), leaving)
+    cluster = given(join_node("a"), join_node("b"), leaving, level=RELEASE_REQUIRES_REMAINING_COPY - 1)
     cluster.apply_steps(registered("a"), registered("b"))
     assert cluster.copy_via_snapshot().apply_steps(ReleaseHolder(X, "a")) is True
-    cluster.apply_steps(RaiseFeatureLevel(5))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     assert cluster.apply_steps(ReleaseHolder(X, "b")) is True

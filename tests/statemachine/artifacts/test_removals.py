@@ -6,7 +6,6 @@ import pytest
 
 from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, RefuseModel
 from statemachine.commands.plans import StartPlan
@@ -43,7 +42,7 @@ def removal(*names: str) -> RemoveArtifacts:
 
 def with_games() -> StateMachineCluster:
     """Ten played games in `own`, and a hundred imported ones in `old`."""
-    cluster = given(RaiseFeatureLevel(4), join_node("a"), define_template(), define_game_config(), *play_games("own"))
+    cluster = given(join_node("a"), define_template(), define_game_config(), *play_games("own"))
     cluster.apply_steps(AddGames(digest_of("old"), 9, CONFIG, "a", 100))
     return cluster
 

@@ -12,6 +12,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.errors import Code
+from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.models import ModelStatus
@@ -42,10 +43,10 @@ from tests.support.state_machine import (
 NAMES = {digest_of(name): name for name in "abcdxy"} | {"": "none"}
 
 
-def start_cluster(level: int) -> StateMachineCluster:
+def start_cluster(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     ungated_config = config(gate=Gate(Stage(TEMPLATE), promote="always"))
-    node = join_node("n", feature_level=5)
-    return given(RaiseFeatureLevel(level), node, define_template(), change_setting(f"config/{CONFIG}", ungated_config))
+    node = join_node("n")
+    return given(node, define_template(), change_setting(f"config/{CONFIG}", ungated_config), level=level)
 
 
 def wait(cluster: StateMachineCluster) -> None:
@@ -110,13 +111,13 @@ def upgrade(cluster: StateMachineCluster, key: str = CONFIG) -> str:
     """Raise the feature level, check that this stores the inferred history, and describe that history."""
     inferred_periods = read_periods(cluster, key)
     assert not cluster.state.champion_periods
-    cluster.apply_steps(RaiseFeatureLevel(5))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     delete_events(cluster)
     assert read_periods(cluster.copy_via_snapshot(), key) == inferred_periods
     return describe(cluster, key)
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_rollbacks_add_periods_and_change_none(level):
     cluster = start_cluster(level)
     times = [
@@ -134,7 +135,7 @@ def test_rollbacks_add_periods_and_change_none(level):
 
 
 def test_a_repeated_or_refused_command_adds_no_period():
-    cluster = start_cluster(5)
+    cluster = start_cluster()
     promote(cluster, "a")
     promote(cluster, "b")
     roll_back(cluster, "a")
@@ -144,7 +145,7 @@ def test_a_repeated_or_refused_command_adds_no_period():
 
 
 def test_a_rollback_records_the_spending_at_its_own_time():
-    cluster = start_cluster(5)
+    cluster = start_cluster()
     promote(cluster, "a")
     promote(cluster, "b")
     spend_machine_time(cluster)
@@ -154,7 +155,7 @@ def test_a_rollback_records_the_spending_at_its_own_time():
 
 
 def test_the_line_of_champions_skips_undone_promotions():
-    cluster = start_cluster(5)
+    cluster = start_cluster()
     for name in "abc":
         promote(cluster, name, "ungated")
     roll_back(cluster, "b")
@@ -169,7 +170,7 @@ def test_the_line_of_champions_skips_undone_promotions():
     assert [NAMES[digest] for digest in iter_line_of_champions(cluster.state, SLOW)] == ["x"]
 
 
-def start_branch(level: int) -> StateMachineCluster:
+def start_branch(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     cluster = start_cluster(level)
     promote(cluster, "a")
     wait(cluster)
@@ -178,7 +179,7 @@ def start_branch(level: int) -> StateMachineCluster:
 
 
 def test_an_undone_take_over_stays_in_the_history_of_the_parent():
-    cluster = start_branch(5)
+    cluster = start_branch()
     promote(cluster, "x", key=SLOW)
     promote(cluster, "b")
     cluster.apply_steps(TakeOverBranch(SLOW, "better"))
@@ -190,7 +191,7 @@ def test_an_undone_take_over_stays_in_the_history_of_the_parent():
 
 
 def test_a_branch_without_its_own_champion_follows_its_parent_when_it_is_taken_over():
-    cluster = start_branch(5)
+    cluster = start_branch()
     promote(cluster, "b")
     cluster.apply_steps(TakeOverBranch(SLOW, "better"), TakeBackBranch(SLOW, "worse"))
     assert describe(cluster) == "a:operator b:operator"
@@ -198,7 +199,7 @@ def test_a_branch_without_its_own_champion_follows_its_parent_when_it_is_taken_o
 
 
 def test_a_branch_from_scratch_inherits_the_model_that_another_branch_produced_first():
-    cluster = start_cluster(5)
+    cluster = start_cluster()
     promote(cluster, "a")
     cluster.apply_steps(StartBranches((spec(anew=True),)))
     assert describe(cluster, SLOW) == ""
@@ -208,7 +209,7 @@ def test_a_branch_from_scratch_inherits_the_model_that_another_branch_produced_f
 
 
 def test_a_restarted_member_of_a_population_continues_from_the_champion_of_another_member():
-    cluster = start_cluster(5)
+    cluster = start_cluster()
     cluster.apply_steps(replace(START, members=tuple(replace(member, anew=True) for member in MEMBERS)))
     promote(cluster, "x", key=WEAK)
     cluster.apply_steps(restart(1))
@@ -218,7 +219,7 @@ def test_a_restarted_member_of_a_population_continues_from_the_champion_of_anoth
 
 
 def test_gating_matches_show_the_promotions_that_rollbacks_have_overwritten():
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     promote(cluster, "a")
     times = [promote(cluster, name, "gauntlet") for name in "bcd"]
     times += [roll_back(cluster, "c"), roll_back(cluster, "a")]
@@ -233,7 +234,7 @@ def test_gating_matches_show_the_promotions_that_rollbacks_have_overwritten():
 
 @pytest.mark.parametrize("has_rollback_events", [False, True])
 def test_spending_shows_the_order_of_promotions_without_a_gating_match(has_rollback_events):
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     for name in "abcd":
         promote(cluster, name, "ungated")
         spend_machine_time(cluster)
@@ -246,7 +247,7 @@ def test_spending_shows_the_order_of_promotions_without_a_gating_match(has_rollb
 
 
 def test_a_period_that_may_be_a_promotion_or_a_rollback_has_no_cause():
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     promote(cluster, "a")
     promote(cluster, "b")
     times = [roll_back(cluster, "a"), roll_back(cluster, "b")]
@@ -256,7 +257,7 @@ def test_a_period_that_may_be_a_promotion_or_a_rollback_has_no_cause():
 
 
 def test_a_rollback_of_which_only_the_event_remains_shows_the_champion_that_it_replaced():
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     promote(cluster, "a")
     promote(cluster, "b")
     delete_events(cluster)
@@ -266,19 +267,19 @@ def test_a_rollback_of_which_only_the_event_remains_shows_the_champion_that_it_r
 
 
 def test_a_config_with_only_candidates_has_no_history():
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     cluster.apply_steps(*train_candidate("a"))
     assert upgrade(cluster) == ""
 
 
 def test_a_first_champion_that_beat_a_baseline_has_no_predecessor():
-    cluster = start_cluster(4)
+    cluster = start_cluster(level=CHAMPION_PERIODS - 1)
     promote(cluster, "a", "gauntlet")
     delete_events(cluster)
     assert upgrade(cluster) == "a:gating"
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_recovered_former_champion_has_no_period_until_it_is_restored(level):
     cluster = start_cluster(level)
     promote(cluster, "a")
@@ -291,7 +292,7 @@ def test_a_recovered_former_champion_has_no_period_until_it_is_restored(level):
 
 
 def test_a_take_over_below_level_5_leaves_the_model_in_both_histories():
-    cluster = start_branch(4)
+    cluster = start_branch(level=CHAMPION_PERIODS - 1)
     promote(cluster, "x", "gauntlet", key=SLOW)
     wait(cluster)
     cluster.apply_steps(TakeOverBranch(SLOW, "better"))
@@ -301,7 +302,7 @@ def test_a_take_over_below_level_5_leaves_the_model_in_both_histories():
 
 
 def test_an_undone_take_over_below_level_5_is_known_from_its_events():
-    cluster = start_branch(4)
+    cluster = start_branch(level=CHAMPION_PERIODS - 1)
     promote(cluster, "x", key=SLOW)
     cluster.apply_steps(TakeOverBranch(SLOW, "better"))
     wait(cluster)
@@ -310,7 +311,7 @@ def test_an_undone_take_over_below_level_5_is_known_from_its_events():
 
 
 def test_the_history_ends_with_the_champion_even_if_no_record_shows_since_when():
-    cluster = start_branch(4)
+    cluster = start_branch(level=CHAMPION_PERIODS - 1)
     assert describe(cluster, SLOW) == "a:inherited"
     cluster.apply_steps(EndBranch(SLOW, "completed", "done"))
     promote(cluster, "b")

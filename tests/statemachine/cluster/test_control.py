@@ -12,6 +12,12 @@ from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseC
 from statemachine.commands.configs import ChangeConfig
 from statemachine.commands.work import CancelWork, ClaimWork
 from statemachine.errors import Code, Done
+from statemachine.feature_levels import (
+    CONTROLLER_SETTING_REMOVAL,
+    EVENT_DETAILS,
+    MACHINE_INVENTORY,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import VoterInfo
@@ -79,7 +85,7 @@ def test_a_pause_emits_one_event_and_keeps_its_reason():
     assert (cluster.state.cluster.paused, cluster.state.cluster.pause_reason) == (True, "moving racks")
     cluster.apply_steps(PauseCluster(False, "done"), PauseCluster(False))
     assert (cluster.state.cluster.paused, cluster.state.cluster.pause_reason) == (False, "")
-    assert cluster.events() == ["ClusterPaused", "ClusterResumed"]
+    assert cluster.events() == ["FeatureLevelRaised", "ClusterPaused", "ClusterResumed"]
 
 
 def test_reports_go_on_while_the_cluster_is_paused():
@@ -87,35 +93,47 @@ def test_reports_go_on_while_the_cluster_is_paused():
     assert cluster.status("w1") == "completed"
 
 
+PREVIOUS_LEVEL = SUPPORTED_FEATURE_LEVEL - 1
+
+
 def test_the_feature_level_only_rises():
-    cluster = given(RaiseFeatureLevel(3))
-    assert cluster.apply_steps(RaiseFeatureLevel(3)) == 3
-    cluster.assert_refused(RaiseFeatureLevel(2), Code.ILLEGAL_TRANSITION, "3", "2")
+    cluster = given()
+    assert cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)) == SUPPORTED_FEATURE_LEVEL
+    cluster.assert_refused(
+        RaiseFeatureLevel(PREVIOUS_LEVEL), Code.ILLEGAL_TRANSITION, SUPPORTED_FEATURE_LEVEL, PREVIOUS_LEVEL
+    )
     assert cluster.events("FeatureLevelRaised") == ["cluster"]
 
 
 def test_the_feature_level_waits_for_every_node_that_may_come_back():
-    cluster = given(join_node("old", release="1.0"), join_node("new", feature_level=2))
-    cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'", "1.0", 2)
-    cluster.apply_steps(join_node("old", incarnation=2, feature_level=2))
-    assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
+    cluster = given(
+        join_node("old", release="1.0", feature_level=PREVIOUS_LEVEL), join_node("new"), level=PREVIOUS_LEVEL
+    )
+    cluster.assert_refused(
+        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), Code.CONFLICT, "'old'", "1.0", SUPPORTED_FEATURE_LEVEL
+    )
+    cluster.apply_steps(join_node("old", incarnation=2))
+    assert cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)) == SUPPORTED_FEATURE_LEVEL
 
 
 def test_of_many_nodes_that_hold_the_feature_level_back_some_are_named():
-    cluster = given(*(join_node(f"n{n:02}") for n in range(12)))
-    told = cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", 2)
+    cluster = given(*(join_node(f"n{n:02}", feature_level=PREVIOUS_LEVEL) for n in range(12)), level=PREVIOUS_LEVEL)
+    told = cluster.assert_refused(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), Code.CONFLICT, "'n00'", "'n09'", 2)
     assert "'n10'" not in told
 
 
 def test_a_dead_node_holds_the_feature_level_back_only_while_it_votes():
-    cluster = given(ConfigureVoters((voter("old"),)), join_node("old"), join_node("new", feature_level=2)).advance_time(
-        200_000
-    )
+    cluster = given(
+        ConfigureVoters((voter("old"),)),
+        join_node("old", feature_level=PREVIOUS_LEVEL),
+        join_node("new"),
+        level=PREVIOUS_LEVEL,
+    ).advance_time(200_000)
     assert cluster.state.peers["old"].status == "dead"
-    cluster.apply_steps(join_node("new", feature_level=2))
-    cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'")
+    cluster.apply_steps(join_node("new"))
+    cluster.assert_refused(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), Code.CONFLICT, "'old'")
     cluster.apply_steps(ConfigureVoters((voter("new"),)))
-    assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
+    assert cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)) == SUPPORTED_FEATURE_LEVEL
 
 
 # --- voters -----------------------------------------------------------------------------------------
@@ -136,9 +154,9 @@ def test_voters_are_stored_with_the_entry_that_set_them():
 def test_added_removed_and_reinitialized_voters_emit_events():
     cluster = given(ConfigureVoters((voter("a", "l1"), voter("b"))))
     cluster.apply_steps(ConfigureVoters((voter("a", "l1"), voter("b", "l2"))))
-    assert cluster.events() == ["VoterAdded", "VoterAdded"]
+    assert cluster.events() == ["FeatureLevelRaised", "VoterAdded", "VoterAdded"]
     cluster.apply_steps(ConfigureVoters((voter("a", "l9"), voter("c", "l3"))))
-    assert cluster.events()[2:] == ["VoterAdded", "VoterRemoved", "VoterAdded"]
+    assert cluster.events()[3:] == ["VoterAdded", "VoterRemoved", "VoterAdded"]
 
 
 # --- settings ---------------------------------------------------------------------------------------
@@ -153,9 +171,11 @@ def test_a_setting_takes_effect_and_counts_its_versions():
     assert cluster.events("SettingChanged") == ["timing", "timing"]
 
 
-@pytest.mark.parametrize(("level", "told"), [(2, {}), (3, {"fields": "backoff_ms,grace_ms"})])
+@pytest.mark.parametrize(
+    ("level", "told"), [(EVENT_DETAILS - 1, {}), (SUPPORTED_FEATURE_LEVEL, {"fields": "backoff_ms,grace_ms"})]
+)
 def test_an_event_names_the_fields_of_a_setting_that_changed(level, told):
-    cluster = given(RaiseFeatureLevel(2), RaiseFeatureLevel(level), change_setting("timing", st.Timing(backoff_ms=77)))
+    cluster = given(change_setting("timing", st.Timing(backoff_ms=77)), level=level)
     cluster.apply_steps(change_setting("timing", replace(st.Timing(), grace_ms=9_000)))
     first, second = (event.detail for event in cluster.state.events.values() if event.kind == "SettingChanged")
     assert "fields" not in first
@@ -249,20 +269,20 @@ def test_ssh_hosts_are_looked_up_by_their_gateway():
 
 def test_machines_are_found_by_name_however_long_it_is():
     long = "lambda-gh200-training-in-the-second-rack"
-    cluster = given(RaiseFeatureLevel(2), *(change_setting(f"machine/{name}", st.Machine()) for name in (long, "a")))
+    cluster = given(*(change_setting(f"machine/{name}", st.Machine()) for name in (long, "a")))
     assert list(cluster.state.machines()) == ["a", long]
 
 
-def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
-    cluster = given(change_setting("controller/judge", st.Controller()))
+def test_a_machine_can_be_removed_but_the_limits_cannot():
+    cluster = given(change_setting("limits", st.Limits()), level=MACHINE_INVENTORY - 1)
     cluster.assert_refused(ChangeSetting("machine/a", ""), Code.INVALID, "machine/a")
-    cluster.apply_steps(RaiseFeatureLevel(2), change_setting("machine/a", st.Machine()))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), change_setting("machine/a", st.Machine()))
     cluster.assert_refused(ChangeSetting("machine/a", "", expected_version=2), Code.CONFLICT, "'machine/a'")
     assert cluster.apply_steps(ChangeSetting("machine/a", "", expected_version=1, by="ann")) == {"version": 0}
     assert cluster.apply_steps(ChangeSetting("machine/a", "")) == {"version": 0}
     assert cluster.events("SettingRemoved") == ["machine/a"]
     assert (cluster.state.machines(), "machine/a" in cluster.state.settings) == ({}, False)
-    cluster.assert_refused(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
+    cluster.assert_refused(ChangeSetting("limits", ""), Code.INVALID, "limits")
     # An older release that reads these commands from a newer release's log recognizes only the first.
     assert not undecodable_setting_error([ChangeSetting("machine/a", "")])
     assert undecodable_setting_error([ChangeSetting("template/judge", "")])
@@ -276,15 +296,17 @@ def test_a_config_change_from_a_newer_release_is_recognized_as_undecodable():
 
 
 def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
-    cluster = given(change_setting("controller/judge", st.Controller(enabled=False)), *map(RaiseFeatureLevel, (2, 3)))
+    cluster = given(
+        change_setting("controller/judge", st.Controller(enabled=False)), level=CONTROLLER_SETTING_REMOVAL - 1
+    )
     cluster.assert_refused(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
-    cluster.apply_steps(RaiseFeatureLevel(4), ChangeSetting("controller/judge", ""))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), ChangeSetting("controller/judge", ""))
     assert "controller/judge" not in cluster.state.settings
     assert cluster.state.controller("judge").enabled
 
 
 def test_autoscaling_is_off_until_somebody_turns_it_on():
-    cluster = given(RaiseFeatureLevel(2))
+    cluster = given()
     assert not cluster.state.autoscaling.enabled
     cluster.apply_steps(change_setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
     assert cluster.state.autoscaling.max_nodes == 5

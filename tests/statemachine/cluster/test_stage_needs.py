@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.feature_levels import ITEMS_FOLLOW_STAGE_NEEDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs
 from tests.support.state_machine import (
@@ -34,9 +35,11 @@ def define_config(needs: Needs | None, template: str = TEMPLATE) -> ChangeSettin
     )
 
 
-@pytest.mark.parametrize(("level", "expected"), [(4, LARGE), (5, SMALL)])
+@pytest.mark.parametrize(
+    ("level", "expected"), [(ITEMS_FOLLOW_STAGE_NEEDS - 1, LARGE), (SUPPORTED_FEATURE_LEVEL, SMALL)]
+)
 def test_only_the_items_that_copied_the_stage_get_its_new_needs(level: int, expected: Needs) -> None:
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_template("other"), join_node("a"))
+    cluster = given(define_template(), define_template("other"), join_node("a"), level=level)
     cluster.when(
         define_config(LARGE),
         define_game_config("other_2p"),
@@ -61,7 +64,7 @@ def test_only_the_items_that_copied_the_stage_get_its_new_needs(level: int, expe
 
 
 def test_an_item_keeps_its_needs_if_the_stage_gets_another_template() -> None:
-    cluster = given(RaiseFeatureLevel(5), define_template(), define_template("other"), define_config(LARGE))
+    cluster = given(define_template(), define_template("other"), define_config(LARGE))
     cluster.when(add_work("w", needs=LARGE), define_config(SMALL, "other"))
     assert cluster.state.work["w"].spec.needs == LARGE
 
@@ -69,14 +72,14 @@ def test_an_item_keeps_its_needs_if_the_stage_gets_another_template() -> None:
 @pytest.mark.parametrize(
     ("level", "name", "template", "expected"),
     [
-        (5, f"training-{CONFIG}-g1-0", TEMPLATE, SMALL),
-        (4, f"training-{CONFIG}-g1-0", TEMPLATE, LARGE),
-        (5, f"training-{CONFIG}-g1-0", "other", LARGE),
-        (5, "my-training", TEMPLATE, LARGE),
+        (SUPPORTED_FEATURE_LEVEL, f"training-{CONFIG}-g1-0", TEMPLATE, SMALL),
+        (ITEMS_FOLLOW_STAGE_NEEDS - 1, f"training-{CONFIG}-g1-0", TEMPLATE, LARGE),
+        (SUPPORTED_FEATURE_LEVEL, f"training-{CONFIG}-g1-0", "other", LARGE),
+        (SUPPORTED_FEATURE_LEVEL, "my-training", TEMPLATE, LARGE),
     ],
 )
 def test_a_retried_pipeline_item_gets_the_current_needs(level: int, name: str, template: str, expected: Needs) -> None:
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_template("other"), define_config(LARGE))
+    cluster = given(define_template(), define_template("other"), define_config(LARGE), level=level)
     cluster.when(add_work(name, "training", needs=LARGE, template=template), CancelWork(name))
     cluster.when(define_config(SMALL), RetryWork(name))
     assert cluster.state.work[name].spec.needs == expected
@@ -89,7 +92,7 @@ def test_the_items_of_a_branch_follow_the_needs_that_it_inherits(
     changes: dict[str, str], needs: Needs, expected: Needs
 ) -> None:
     branch = BranchSpec(f"{CONFIG}.b", CONFIG, "b", changes, anew=True)
-    cluster = given(RaiseFeatureLevel(5), define_template(), define_config(LARGE))
+    cluster = given(define_template(), define_config(LARGE))
     ended_branch = BranchSpec(f"{CONFIG}.c", CONFIG, "c", anew=True)
     cluster.apply_steps(StartBranches((branch,)), StartBranches((ended_branch,)))
     cluster.apply_steps(EndBranch(ended_branch.branch, "cancelled", "done"))

@@ -11,7 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
-from statemachine.feature_levels import REGISTRATION_DEADLINES
+from statemachine.feature_levels import REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import StateMachineCluster, Step, change_setting, digest_of, given, join_node
@@ -20,7 +20,7 @@ DEAD_MS = st.Timing().dead_after_ms + 2_000
 SHORT_RETENTION = change_setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
 JOIN_VALUE = CreateEphemeralJoinToken("value", digest_of("value"), uses=1)
 JOIN_TOKEN = CreateToken("value", Scope.JOIN, digest_of("value"), uses=1)
-PERMANENT_JOIN = join_node("pod", feature_level=REGISTRATION_DEADLINES)
+PERMANENT_JOIN = join_node("pod")
 EPHEMERAL_JOIN = JoinEphemeralPeer(*astuple(PERMANENT_JOIN))
 either_join_token = pytest.mark.parametrize("join_token", [JOIN_VALUE, JOIN_TOKEN], ids=["ephemeral", "ordinary"])
 
@@ -29,8 +29,8 @@ def redeem(secret: str = "first", peer: str = "pod") -> RedeemToken:
     return RedeemToken("value", peer, digest_of(secret))
 
 
-def redeemed(join_token: Step, level: int = REGISTRATION_DEADLINES) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), SHORT_RETENTION, join_token, redeem())
+def redeemed(join_token: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(SHORT_RETENTION, join_token, redeem(), level=level)
 
 
 #: The life of an ephemeral node and of its successors with the same ID. A number is a time to wait.
@@ -101,7 +101,7 @@ def test_a_permanent_node_keeps_its_token_through_an_outage_of_any_length():
 
 
 def test_the_registration_of_an_earlier_node_with_the_same_id_does_not_count():
-    cluster = given(RaiseFeatureLevel(REGISTRATION_DEADLINES), JOIN_TOKEN, PERMANENT_JOIN).advance_time(2_000)
+    cluster = given(JOIN_TOKEN, PERMANENT_JOIN).advance_time(2_000)
     cluster.apply_steps(redeem())
     assert cluster.advance_time(REGISTRATION_MS).state.tokens["node:pod"].ended == NODE_NOT_REGISTERED
 
@@ -136,9 +136,7 @@ def test_the_secret_of_a_revoked_token_is_never_valid_again():
     [CreateEphemeralJoinToken("value", digest_of("value")), CreateToken("value", Scope.JOIN, digest_of("value"))],
 )
 def test_a_crash_loop_does_not_fill_the_token_table(join_token: Step):
-    cluster = given(
-        RaiseFeatureLevel(REGISTRATION_DEADLINES), change_setting("limits", st.Limits(tokens=3)), join_token
-    )
+    cluster = given(change_setting("limits", st.Limits(tokens=3)), join_token)
     cluster.apply_steps(redeem("0", "pod-0"), redeem("1", "pod-1"))
     cluster.assert_refused(redeem("2", "pod-2"), Code.LIMIT)
     cluster.advance_time(REGISTRATION_MS).apply_steps(redeem("2", "pod-2"), redeem("3", "pod-3"))
@@ -152,17 +150,15 @@ def test_below_the_feature_level_a_token_has_no_deadline():
 
 
 def test_raising_the_feature_level_ends_only_the_leaked_tokens_of_ephemeral_nodes():
-    cluster = given(
-        RaiseFeatureLevel(REGISTRATION_DEADLINES - 1), CreateEphemeralJoinToken("value", digest_of("value"))
-    )
+    cluster = given(CreateEphemeralJoinToken("value", digest_of("value")), level=REGISTRATION_DEADLINES - 1)
     cluster.apply_steps(redeem("z", "leaked-z"), redeem("a", "leaked-a"), redeem(), EPHEMERAL_JOIN)
     cluster.apply_steps(
         CreateToken("plain", Scope.JOIN, digest_of("plain")), RedeemToken("plain", "box", digest_of("box"))
     )
     cluster.apply_steps(CreateToken("worker", Scope.NODE, digest_of("worker"), "worker"))
     restored_before = cluster.copy_via_snapshot()
-    cluster.apply_steps(RaiseFeatureLevel(REGISTRATION_DEADLINES))
-    restored_before.apply_steps(RaiseFeatureLevel(REGISTRATION_DEADLINES))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    restored_before.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     replicas = [cluster, restored_before, cluster.copy_via_snapshot()]
     for replica in replicas:
         replica.advance_time(REGISTRATION_MS, beating=["pod"])
@@ -174,9 +170,9 @@ def test_raising_the_feature_level_ends_only_the_leaked_tokens_of_ephemeral_node
 
 
 @pytest.mark.parametrize(
-    ("level", "order"), [(REGISTRATION_DEADLINES - 1, ["z", "a"]), (REGISTRATION_DEADLINES, ["a", "z"])]
+    ("level", "order"), [(REGISTRATION_DEADLINES - 1, ["z", "a"]), (SUPPORTED_FEATURE_LEVEL, ["a", "z"])]
 )
 def test_the_tokens_of_a_removed_node_end_in_the_order_of_the_feature_level(level: int, order: list[str]):
     created = (CreateToken(name, Scope.NODE, digest_of(name), "pod") for name in "za")
-    cluster = given(RaiseFeatureLevel(level), *created, PERMANENT_JOIN, LeavePeer("pod", 1), RemovePeer("pod"))
+    cluster = given(*created, PERMANENT_JOIN, LeavePeer("pod", 1), RemovePeer("pod"), level=level)
     assert cluster.events("TokenEnded") == order

@@ -12,6 +12,7 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RecordA
 from statemachine.commands.peers import DrainPeer, JoinPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code, Done
+from statemachine.feature_levels import REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -94,12 +95,16 @@ def test_a_token_expires_by_the_clock_and_is_forgotten_after_the_retention():
     assert list(cluster.state.tokens) == [t.name for t in cluster.state.index.tokens.values()] == ["for-ever"]
 
 
-def test_a_join_token_is_exchanged_for_a_node_token_once():
-    cluster = given(join_token(uses=1))
-    assert cluster.apply_steps(RedeemToken("welcome", "gpu-1", SECRET)) == {"name": "node:gpu-1", "expires_at_ms": 0}
+@pytest.mark.parametrize(
+    ("level", "expires_at_ms"), [(REGISTRATION_DEADLINES - 1, 0), (SUPPORTED_FEATURE_LEVEL, 901_000)]
+)
+def test_a_join_token_is_exchanged_for_a_node_token_once(level, expires_at_ms):
+    cluster = given(join_token(uses=1), level=level)
+    node_token = {"name": "node:gpu-1", "expires_at_ms": expires_at_ms}
+    assert cluster.apply_steps(RedeemToken("welcome", "gpu-1", SECRET)) == node_token
     row = cluster.state.index.tokens[SECRET]
     assert (row.scope, row.peer, row.bought_with) == (Scope.NODE, "gpu-1", "welcome")
-    assert cluster.apply_steps(RedeemToken("welcome", "gpu-1", SECRET)) == {"name": "node:gpu-1", "expires_at_ms": 0}
+    assert cluster.apply_steps(RedeemToken("welcome", "gpu-1", SECRET)) == node_token
     assert cluster.state.tokens["welcome"].used == 1
     cluster.assert_refused(RedeemToken("welcome", "gpu-1", digest_of("x")), Code.CONFLICT, "'node:gpu-1'")
     cluster.assert_refused(RedeemToken("welcome", "gpu-2", digest_of("x")), Code.ILLEGAL_TRANSITION, "'welcome'", 1)

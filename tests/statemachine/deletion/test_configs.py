@@ -9,7 +9,6 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.work_items import choose_next_item_name
 from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.deletions import DeleteResource, PurgeConfig
 from statemachine.commands.gauntlets import StartGauntlet
@@ -23,7 +22,6 @@ from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.deletion.plans import CONFIRMATION_TTL_MS
 from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Code
-from statemachine.feature_levels import RESOURCE_DELETION
 from statemachine.models.training_states import explain_if_newer_states_may_exist
 from statemachine.nodes.rental_use import time_since_useful_job_ms
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -72,8 +70,7 @@ SEARCH_OF_CLIENT = StartSearch("external", SPACE)
 def cluster() -> StateMachineCluster:
     """A cluster with a config that has a champion, a candidate, games and a match."""
     return given(
-        RaiseFeatureLevel(RESOURCE_DELETION),
-        join_node("a", feature_level=RESOURCE_DELETION),
+        join_node("a"),
         define_template(),
         define_game_config(),
         *produce_models(add_work(f"initial-{CONFIG}-0", "initial"), "champion"),
@@ -253,7 +250,7 @@ def test_a_confirmation_does_not_cover_later_changes_by_users(cluster, steps):
 
 
 def test_a_confirmation_covers_only_its_own_config_and_only_once():
-    cluster = given(RaiseFeatureLevel(RESOURCE_DELETION), define_game_config(), define_game_config(OTHER))
+    cluster = given(define_game_config(), define_game_config(OTHER))
     command = DELETE(cluster)
     cluster.assert_refused(replace(command, resource=f"config/{OTHER}"), Code.CONFLICT)
     cluster.apply_steps(command, define_game_config())
@@ -312,7 +309,7 @@ def test_the_matches_of_another_config_remain_in_their_test(cluster):
 
 
 def test_a_name_that_only_a_one_off_item_used_can_be_deleted_and_used_again():
-    cluster = given(RaiseFeatureLevel(RESOURCE_DELETION), join_node("a"))
+    cluster = given(join_node("a"))
     for _ in range(2):
         cluster.apply_steps(
             add_work("hello-1"), RegisterArtifact(GAMES, 5, "games", CONFIG, "a"), assign_work("hello-1", "a")

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import KeepModel
@@ -16,7 +15,6 @@ from statemachine.commands.searches import EndSearch, StartOptionSearch, StartSe
 from statemachine.commands.work import CancelWork, RetryWork, RunCommand
 from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Code
-from statemachine.feature_levels import RESOURCE_DELETION
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Dimension, Format
 from tests.support.deletions import delete
@@ -43,7 +41,6 @@ SPACE = (Dimension("p0", "0", "1"),)
 @pytest.fixture
 def cluster() -> StateMachineCluster:
     return given(
-        RaiseFeatureLevel(RESOURCE_DELETION),
         join_node("a"),
         RegisterArtifact(CODE, 5, "project", "", "a"),
         define_project(ProjectVersion(CODE)),

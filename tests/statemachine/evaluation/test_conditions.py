@@ -10,6 +10,7 @@ from statemachine.commands.plans import ConditionOverrides, EndPlan, PinTemplate
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code
 from statemachine.evaluation.conditions import apply_conditions_of_test
+from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.settings.game_configs import Stage
 from statemachine.types import Evidence, Format
 from statemachine.work.pinned_templates import find_unlisted_pinned_version, get_source_template_name
@@ -82,6 +83,8 @@ def test_a_version_stays_listed_while_it_is_needed(user):
 
 
 def test_a_gauntlet_from_before_an_upgrade_has_no_conditions():
-    cluster = given_project(level=4).when(*train_candidate("m"), StartGauntlet("g", CONFIG, digest_of("m"), "random"))
+    cluster = given_project(level=TEST_CONDITIONS - 1).when(
+        *train_candidate("m"), StartGauntlet("g", CONFIG, digest_of("m"), "random")
+    )
     cluster.apply_steps(define_project(NEW))
     assert not cluster.state.gauntlets["g"].conditions

@@ -15,7 +15,6 @@ import pytest
 from hypothesis import strategies as some
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.commands.models import PromoteModel, RecordRating
@@ -36,6 +35,7 @@ from statemachine.evaluation.elo import (
     get_config_match_results,
     select_most_reliable_rankings,
 )
+from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
 from statemachine.types import Evidence, Tally
@@ -349,7 +349,7 @@ def test_two_players_who_never_met_a_baseline_share_the_error_of_their_differenc
 
 def promoted_by_test(fresh: int) -> StateMachineCluster:
     """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
-    cluster = given(RaiseFeatureLevel(2), *train_candidate("old"), *train_candidate("new"))
+    cluster = given(*train_candidate("old"), *train_candidate("new"))
     old, new = participant("old"), participant("new")
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), add_work("e", "evaluation", gauntlet="g"))
@@ -435,9 +435,13 @@ def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written(
     assert [row.matches for row in get_config_match_results(cluster.state, CONFIG).standings] == [2]
 
 
-def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
+def test_before_ratings_are_recorded_the_target_is_compared_with_a_new_fit():
     cluster = given(
-        RaiseFeatureLevel(3), define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n")
+        define_template(),
+        define_game_config(),
+        *train_candidate("m"),
+        *train_candidate("n"),
+        level=RECORDED_RATINGS - 1,
     )
     assert describe_if_target_elo_reached(cluster.state, "hex8_4p") == ""
     config = replace(cluster.state.configs()[CONFIG], target_elo=600)
@@ -476,10 +480,8 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
     assert select_most_reliable_rankings(ranks) == []
 
 
-def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
-    cluster = given(
-        RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n")
-    )
+def test_the_target_is_compared_with_the_recorded_rating():
+    cluster = given(define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n"))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.apply_steps(RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))

@@ -6,12 +6,19 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
+from statemachine.feature_levels import (
+    EVENT_DETAILS,
+    MATCH_CORRECTIONS,
+    REPEATABLE_GATING,
+    REWORDED_TEXTS,
+    SUPPORTED_FEATURE_LEVEL,
+    UNPLAYABLE_TESTS,
+)
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
@@ -37,8 +44,8 @@ START = StartGauntlet("g", CONFIG, digest_of("new"), participant("old"), floor_g
 NEW, OLD = participant("new"), participant("old")
 
 
-def gauntlet() -> StateMachineCluster:
-    return given(*train_candidate("old"), *train_candidate("new"), START)
+def gauntlet(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(*train_candidate("old"), *train_candidate("new"), START, level=level)
 
 
 def played(cluster: StateMachineCluster, work: str, result: MatchResult, gauntlet: str = "g") -> StateMachineCluster:
@@ -118,12 +125,21 @@ def test_a_voided_match_is_taken_out_of_a_gauntlet_that_is_still_open():
     assert cluster.state.gauntlets["g"].baseline_games == {"random": 0}
 
 
-def test_a_verdict_stays_when_a_match_is_voided_after_it():
-    cluster = played(gauntlet(), "e1", build_pair_result(NEW, OLD, wins=10))
+def test_before_match_corrections_a_voided_match_leaves_a_finished_gauntlet_unchanged():
+    cluster = played(gauntlet(level=MATCH_CORRECTIONS - 1), "e1", build_pair_result(NEW, OLD, wins=10))
     cluster.apply_steps(verdict("accepted", 20, 10))
     before = cluster.state.gauntlets["g"]
     cluster.apply_steps(VoidMatch(next(iter(cluster.state.matches)), "too late"))
     assert cluster.state.gauntlets["g"] == before
+
+
+def test_a_verdict_stays_until_its_recheck_when_a_match_is_voided():
+    cluster = played(gauntlet(), "e1", build_pair_result(NEW, OLD, wins=10))
+    acceptance = verdict("accepted", 20, 10)
+    cluster.apply_steps(acceptance, VoidMatch(next(iter(cluster.state.matches)), "too late"))
+    finished = cluster.state.gauntlets["g"]
+    assert (finished.status, finished.evidence) == ("accepted", acceptance.evidence)
+    assert finished.review.needs_recheck
 
 
 def test_a_match_that_no_gauntlet_counted_is_not_taken_out_of_a_later_one():
@@ -133,9 +149,16 @@ def test_a_match_that_no_gauntlet_counted_is_not_taken_out_of_a_later_one():
     assert cluster.state.gauntlets["g"].tally == ()
 
 
-@pytest.mark.parametrize("word", ["accepted", "rejected", "inconclusive"])
-def test_zero_games_are_no_verdict(word):
-    gauntlet().assert_refused(verdict(word), Code.EVIDENCE, 0, 10)
+@pytest.mark.parametrize(
+    ("word", "level"),
+    [
+        ("accepted", SUPPORTED_FEATURE_LEVEL),
+        ("rejected", SUPPORTED_FEATURE_LEVEL),
+        ("inconclusive", UNPLAYABLE_TESTS - 1),
+    ],
+)
+def test_zero_games_are_no_verdict(word, level):
+    gauntlet(level).assert_refused(verdict(word), Code.EVIDENCE, 0, 10)
 
 
 def test_a_verdict_made_from_other_games_than_the_table_holds_is_refused():
@@ -150,9 +173,17 @@ def test_a_likelihood_ratio_below_the_bound_accepts_nobody(llr, upper):
     cluster.assert_refused(verdict("accepted", 20, 10, llr, upper), Code.EVIDENCE, str(llr))
 
 
-@pytest.mark.parametrize("word", ["rejected", "inconclusive", "abandoned"])
-def test_a_candidate_that_is_not_accepted_is_rejected(word):
-    cluster = played(gauntlet(), "e1", build_pair_result(NEW, OLD, losses=10))
+@pytest.mark.parametrize(
+    ("word", "level"),
+    [
+        ("rejected", SUPPORTED_FEATURE_LEVEL),
+        ("rejected", REPEATABLE_GATING - 1),
+        ("inconclusive", REPEATABLE_GATING - 1),
+        ("abandoned", REPEATABLE_GATING - 1),
+    ],
+)
+def test_a_candidate_that_is_not_accepted_is_rejected(word, level):
+    cluster = played(gate(10, 20, level), "e1", build_pair_result(NEW, OLD, losses=10))
     assert cluster.apply_steps(verdict(word, 20, 10)) == word
     assert cluster.apply_steps(verdict(word, 20, 10)) == word
     assert cluster.state.models[digest_of("new")].status is ModelStatus.REJECTED
@@ -160,14 +191,16 @@ def test_a_candidate_that_is_not_accepted_is_rejected(word):
     assert cluster.state.gauntlets["g"].finished_at_ms == cluster.now_ms
 
 
-def test_a_model_that_an_operator_promoted_meanwhile_is_not_rejected_by_its_gauntlet():
-    cluster = gauntlet()
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_model_that_an_operator_promoted_meanwhile_is_not_rejected_by_its_gauntlet(level):
+    cluster = gauntlet(level)
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), "", Evidence("initial")), verdict("abandoned"))
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CHAMPION
 
 
-def test_an_accepted_candidate_waits_for_its_promotion():
-    cluster = played(gauntlet(), "e1", build_pair_result(NEW, OLD, wins=10))
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
+def test_an_accepted_candidate_waits_for_its_promotion(level):
+    cluster = played(gauntlet(level), "e1", build_pair_result(NEW, OLD, wins=10))
     cluster.apply_steps(verdict("accepted", 20, 10))
     assert cluster.state.gauntlets["g"].status is GauntletStatus.ACCEPTED
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CANDIDATE
@@ -189,8 +222,9 @@ def test_the_indexes_do_not_remember_in_which_order_evaluations_were_taken_up():
     assert plain_indexes(cluster.state.index) == plain_indexes(cluster.copy_via_snapshot().state.index)
 
 
-def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew():
-    cluster = gauntlet()
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew(level):
+    cluster = gauntlet(level)
     assert cluster.apply_steps(verdict("superseded")) == "superseded"
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CANDIDATE
     assert cluster.events("CandidateRejected") == []
@@ -199,10 +233,10 @@ def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew():
 # --- from feature level 2 on ------------------------------------------------------------------------
 
 
-def gate(floor: int = 10, cap: int = 40) -> StateMachineCluster:
+def gate(floor: int = 10, cap: int = 40, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with a champion, a candidate and its gauntlet, and a gate with these game limits."""
     cluster = given(
-        RaiseFeatureLevel(2), define_template(), define_game_config(), *train_candidate("old"), *train_candidate("new")
+        define_template(), define_game_config(), *train_candidate("old"), *train_candidate("new"), level=level
     )
     config = cluster.state.config(CONFIG)
     assert config is not None
@@ -254,15 +288,16 @@ def test_a_candidate_is_rejected_only_with_the_games_that_the_gate_asks_for(word
     assert new(cluster).status == status
 
 
-@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("level", [EVENT_DETAILS - 1, REWORDED_TEXTS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_rejected_candidate_is_kept_with_the_score_that_rejected_it(level):
-    cluster = played(gate(10, 40), "e1", build_pair_result(NEW, OLD, wins=1, losses=9))
-    cluster.apply_steps(*[RaiseFeatureLevel(3)] * (level - 2), verdict("rejected", 20, 10))
+    cluster = played(gate(10, 40, level), "e1", build_pair_result(NEW, OLD, wins=1, losses=9))
+    cluster.apply_steps(verdict("rejected", 20, 10))
     (event,) = (event for event in cluster.state.events.values() if event.kind == "CandidateRejected")
-    if level == 2:
+    if level < EVENT_DETAILS:
         assert (new(cluster).evidence, event.detail.keys()) == (None, {"config", "generation"})
         return
-    why = f"it won 2, drew 0 and lost 18 of 20 games against {OLD[:12]}"
+    subject = "the candidate" if level >= REWORDED_TEXTS else "it"
+    why = f"{subject} won 2, drew 0 and lost 18 of 20 games against {OLD[:12]}"
     assert new(cluster).evidence == replace(verdict("rejected", 20, 10).evidence, note=why)
     assert (event.detail["reason"], event.detail["games"]) == (why, "20")
     assert find_gauntlet_that_promoted_model(cluster.state, new(cluster)) is None
@@ -277,7 +312,7 @@ def test_a_test_against_somebody_else_than_the_champion_rejects_nobody():
 
 
 def test_a_config_without_settings_has_no_gate_that_could_ask_for_more_games():
-    cluster = given(RaiseFeatureLevel(2), *train_candidate("old"), *train_candidate("new"))
+    cluster = given(*train_candidate("old"), *train_candidate("new"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")), START)
     played(cluster, "e1", build_pair_result(NEW, OLD, losses=10)).apply_steps(verdict("rejected", 20, 10))
     assert new(cluster).status == "rejected"

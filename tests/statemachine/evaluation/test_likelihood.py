@@ -18,6 +18,7 @@ from statemachine.evaluation.likelihood import logistic_llr, normalized_llr
 from statemachine.evaluation.progress import compute_plan_state, get_plan_results
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt, evaluate_sprt
+from statemachine.feature_levels import EXACT_LLR, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Format, Tally
 from tests.support.state_machine import CONFIG, build_pair_result, digest_of, given, train_candidate
 
@@ -77,13 +78,15 @@ def test_the_expected_length_depends_on_the_bounds_and_for_logistic_elo_on_the_d
     assert logistic.estimate_remaining_games(sample_of((0, 0, 0, 0, 999))) == 0
 
 
-@pytest.mark.parametrize(("level", "exact", "gauntlet_llr"), [(3, False, 1777), (4, True, 35.86)])
+@pytest.mark.parametrize(
+    ("level", "exact", "gauntlet_llr"), [(EXACT_LLR - 1, False, 1777), (SUPPORTED_FEATURE_LEVEL, True, 35.86)]
+)
 def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, gauntlet_llr):
-    cluster = given(RaiseFeatureLevel(level), *train_candidate("new"))
+    cluster = given(*train_candidate("new"), level=level)
     cluster.apply_steps(
         StartGauntlet("g", CONFIG, digest_of("new"), "random"),
         StartPlan("t", CONFIG, Format.SEQUENTIAL, ("a", "b"), 100),
-        RaiseFeatureLevel(4),
+        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL),
     )
     state = cluster.copy_via_snapshot().state
     gauntlet = replace(state.gauntlets["g"], tally=(Tally(1, 1, 199, 1, 0),), histogram=(1, 0, 199))
@@ -96,14 +99,14 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
     [(70, 20, True, "new"), (20, 70, True, "base"), (46, 44, False, ""), (1_041, 959, True, "")],
 )
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
-    cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
+    cluster = given(ONE_SIDED)
     cluster.apply_steps(RecordPlanGames("m", "t", "test", build_pair_result("new", "base", wins, losses)))
     outcome = compute_plan_state(cluster.state.plans["t"], get_plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 
 
 def test_invalid_hypotheses_are_refused_and_a_repeat_must_have_the_same_hypotheses():
-    cluster = given(RaiseFeatureLevel(4))
+    cluster = given()
     cluster.assert_refused(replace(ONE_SIDED, format=Format.FIXED), Code.INVALID, "fixed")
     cluster.assert_refused(replace(ONE_SIDED, sprt=OneSidedSprt(5, 5)), Code.INVALID, "elo1")
     cluster.assert_refused(replace(ONE_SIDED, sprt=OneSidedSprt(0, 200_001, normalized=True)), Code.INVALID, 200)
@@ -116,7 +119,7 @@ def test_invalid_hypotheses_are_refused_and_a_repeat_must_have_the_same_hypothes
 
 
 def test_a_plan_stores_the_options_of_its_players() -> None:
-    cluster, start = given(RaiseFeatureLevel(4)), replace(ONE_SIDED, options={"new": {"Skill Level": "3"}})
+    cluster, start = given(), replace(ONE_SIDED, options={"new": {"Skill Level": "3"}})
     cluster.assert_refused(replace(start, options={"other": {"Hash": "1"}}), Code.INVALID, "other")
     cluster.apply_steps(start, start)
     assert cluster.copy_via_snapshot().state.plans["t"].options == start.options

@@ -6,6 +6,7 @@ import pytest
 from msgspec import UNSET
 
 from statemachine.evaluation.match_details import REPEATED_GAMES, find_book_of_test
+from statemachine.feature_levels import MATCH_DETAILS
 from statemachine.schema.matches import Faults, Openings
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.statemachine.two_player_tests import AB_TEST, GATE, NEW, OLD, TESTS, count_games, play_match, start_tests
@@ -61,7 +62,7 @@ def test_the_book_is_the_latest_that_was_described_and_openings_are_never_handed
 
 @pytest.mark.parametrize("test", TESTS)
 def test_level_4_stores_no_details_and_counts_every_game(test):
-    cluster = start_tests(level=4)
+    cluster = start_tests(level=MATCH_DETAILS - 1)
     counts = {"crashes_a": 1, "book_size": 1, "deterministic": 1}
     match = play_match(cluster, test, "node1", counts=counts, opening_range="4:6")
     assert (match.faults, match.openings, match.voided) == (UNSET, UNSET, "")

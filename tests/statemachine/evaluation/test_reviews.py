@@ -11,6 +11,7 @@ from statemachine.commands.reviews import HoldVerdict
 from statemachine.errors import Code
 from statemachine.evaluation import reviews
 from statemachine.evaluation.verdicts import NO_WINNER, compute_ab_test_verdict, compute_gauntlet_verdict
+from statemachine.feature_levels import NODE_REVIEWS, UNPLAYABLE_TESTS
 from statemachine.schema.reviews import VerdictHold
 from statemachine.tallies import NodeResults
 from statemachine.types import Evidence, Format, HoldKind
@@ -70,7 +71,7 @@ def test_a_failure_is_not_recorded_if_it_is_blameless_or_follows_the_verdict_or_
 
 @pytest.mark.parametrize("test", TESTS)
 def test_failures_are_not_recorded_at_level_4(test):
-    cluster = start_tests(level=4)
+    cluster = start_tests(level=NODE_REVIEWS - 1)
     fail_evaluation(cluster, test, "node1")
     assert get_test(cluster, test).review is UNSET
 
@@ -145,7 +146,7 @@ def test_an_abandoned_plan_has_no_winner_and_keeps_the_whole_error():
 
 def test_from_level_5_only_an_inconclusive_gating_match_may_end_below_its_minimum():
     inconclusive = ConcludeGauntlet(GATE, "inconclusive", Evidence("gauntlet", GATE))
-    start_tests(level=4).assert_refused(inconclusive, Code.EVIDENCE)
+    start_tests(level=UNPLAYABLE_TESTS - 1).assert_refused(inconclusive, Code.EVIDENCE)
     cluster = start_tests()
     cluster.assert_refused(ConcludeGauntlet(GATE, "rejected", inconclusive.evidence), Code.EVIDENCE)
     assert cluster.apply_steps(inconclusive) == "inconclusive"

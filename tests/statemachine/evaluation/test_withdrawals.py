@@ -13,6 +13,7 @@ from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.plans import EndPlan
 from statemachine.commands.reviews import HoldVerdict, RecheckVerdict
 from statemachine.errors import Code
+from statemachine.feature_levels import MATCH_CORRECTIONS, SUPPORTED_FEATURE_LEVEL, VERDICT_WITHDRAWAL
 from statemachine.types import HoldKind
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.statemachine.two_player_tests import (
@@ -34,7 +35,7 @@ from tests.statemachine.two_player_tests import (
 from tests.support.state_machine import CONFIG, digest_of
 
 
-def finish_test(test, verdict="accepted", level=5):
+def finish_test(test, verdict="accepted", level=SUPPORTED_FEATURE_LEVEL):
     """Return a cluster in which node1 and node2 have each played four games of a finished test."""
     cluster = start_tests(level)
     play_match(cluster, test, "node1")
@@ -130,11 +131,11 @@ def test_a_reopened_gating_match_has_the_same_position_after_a_snapshot():
 
 
 def test_a_gating_match_that_kept_voided_games_at_level_1_can_be_rechecked():
-    cluster = finish_test(GATE, level=1)
+    cluster = finish_test(GATE, level=MATCH_CORRECTIONS - 1)
     cluster.apply_steps(VoidMatch(next(iter(cluster.state.matches)), "level 1 does not subtract this match"))
     for node in NODES:
         cluster.apply_steps(LeavePeer(node, 1), RemovePeer(node))
-    cluster.apply_steps(RaiseFeatureLevel(5), VoidNodeMatches("node2", "faulty memory"))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), VoidNodeMatches("node2", "faulty memory"))
     assert cluster.apply_steps(RecheckVerdict(GATE, 4, withdraw=True)) is True
 
 
@@ -147,6 +148,6 @@ def test_a_cancelled_test_has_no_verdict_to_withdraw():
 
 @pytest.mark.parametrize("test", TESTS)
 def test_a_verdict_is_final_at_level_4(test):
-    cluster = finish_test(test, level=4)
+    cluster = finish_test(test, level=VERDICT_WITHDRAWAL - 1)
     cluster.apply_steps(VoidNodeMatches("node1", "faulty memory"))
     assert get_test(cluster, test).review is UNSET

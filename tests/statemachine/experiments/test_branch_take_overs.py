@@ -9,8 +9,13 @@ from statemachine import queries
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
+from statemachine.feature_levels import (
+    CHECKED_TAKEOVERS,
+    LATE_TAKEOVER_UNDO,
+    MODELS_SHARED_BY_BRANCHES,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
@@ -35,10 +40,8 @@ from tests.support.state_machine import (
 FAST = f"{CONFIG}.fast"
 
 
-def learning(level=4, **settings):
-    cluster = given(
-        RaiseFeatureLevel(level), join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",)))
-    )
+def learning(level=SUPPORTED_FEATURE_LEVEL, **settings):
+    cluster = given(join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",))), level=level)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
     return cluster
 
@@ -46,6 +49,15 @@ def learning(level=4, **settings):
 def take_over(cluster, branch, changes, model, previous):
     cluster.apply_steps(StartBranches((spec(branch, changes, group=model),)), *promoted(model, previous, branch))
     cluster.apply_steps(TakeOverBranch(branch, "better"))
+
+
+@pytest.mark.parametrize("level", [CHECKED_TAKEOVERS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_undoing_a_take_over_restores_the_previous_champion(level):
+    cluster = learning(level)
+    take_over(cluster, SLOW, {}, "second", "first")
+    assert cluster.state.index.champions[CONFIG] == digest_of("second")
+    cluster.apply_steps(TakeBackBranch(SLOW, "chance"))
+    assert cluster.state.index.champions[CONFIG] == digest_of("first")
 
 
 def training(name, key, weights):
@@ -78,7 +90,10 @@ def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out(
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 
-@pytest.mark.parametrize(("level", "status", "alerts"), [(4, BranchStatus.CANCELLED, 0), (3, BranchStatus.RUNNING, 1)])
+@pytest.mark.parametrize(
+    ("level", "status", "alerts"),
+    [(SUPPORTED_FEATURE_LEVEL, BranchStatus.CANCELLED, 0), (CHECKED_TAKEOVERS - 1, BranchStatus.RUNNING, 1)],
+)
 def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, status, alerts):
     cluster = learning(level)
     cluster.apply_steps(change_setting("retention", Retention(former_models=1)))
@@ -91,7 +106,7 @@ def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, statu
 
 
 def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_since():
-    cluster = learning(level=5)
+    cluster = learning()
     take_over(cluster, SLOW, {}, "second", "first")
     cluster.apply_steps(*promoted("late", "second", SLOW), TakeBackBranch(SLOW, "chance"))
     statuses = [cluster.state.models[digest_of(name)].status for name in ("first", "second", "late")]
@@ -102,10 +117,10 @@ def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_sinc
 @pytest.mark.parametrize(
     ("level", "has_state", "delay_ms", "status"),
     [
-        (5, True, 10_000, BranchStatus.CANCELLED),
-        (5, True, 8_000, BranchStatus.RUNNING),
-        (5, False, 10_000, BranchStatus.RUNNING),
-        (4, True, 10_000, BranchStatus.RUNNING),
+        (SUPPORTED_FEATURE_LEVEL, True, 10_000, BranchStatus.CANCELLED),
+        (SUPPORTED_FEATURE_LEVEL, True, 8_000, BranchStatus.RUNNING),
+        (SUPPORTED_FEATURE_LEVEL, False, 10_000, BranchStatus.RUNNING),
+        (LATE_TAKEOVER_UNDO - 1, True, 10_000, BranchStatus.RUNNING),
     ],
 )
 def test_a_branch_whose_training_states_have_expired_does_not_resume(level, has_state, delay_ms, status):
@@ -147,7 +162,9 @@ def test_a_branch_may_train_the_same_weights_as_its_parent(from_scratch):
     assert queries.champion_digest(cluster.copy_via_snapshot().state, SLOW) == digest_of("first")
 
 
-@pytest.mark.parametrize(("level", "key"), [(3, SLOW), (4, "hex8_3p")])
+@pytest.mark.parametrize(
+    ("level", "key"), [(MODELS_SHARED_BY_BRANCHES - 1, SLOW), (SUPPORTED_FEATURE_LEVEL, "hex8_3p")]
+)
 def test_the_same_weights_are_refused_for_another_game_and_below_level_4(level, key):
     cluster = learning(level)
     *start, completion = training("same", key, "first")

@@ -14,7 +14,6 @@ from statemachine.commands.branches import (
     TakeBackBranch,
     TakeOverBranch,
 )
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
@@ -86,9 +85,7 @@ def promoted(name, previous="", key=CONFIG):
 
 def learning(**settings):
     """A cluster whose config has a champion and a file of games."""
-    cluster = given(
-        RaiseFeatureLevel(3), join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",)))
-    )
+    cluster = given(join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",))))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
     return cluster
 
@@ -346,7 +343,7 @@ def test_a_repeat_starts_nothing_and_other_content_is_refused():
 
 
 def test_without_a_champion_only_a_branch_that_starts_anew_can_begin():
-    cluster = given(RaiseFeatureLevel(3), change_setting(f"config/{CONFIG}", config()))
+    cluster = given(change_setting(f"config/{CONFIG}", config()))
     cluster.assert_refused(StartBranches((spec(),)), Code.CONFLICT, CONFIG)
     cluster.apply_steps(StartBranches((spec(anew=True),)))
     assert cluster.state.branches[SLOW].model == ""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
 from statemachine.experiments.heuristics import (
@@ -13,10 +12,11 @@ from statemachine.experiments.heuristics import (
     player_name_for_weights,
     selfplay_weights_digest,
 )
+from statemachine.feature_levels import HEURISTIC_PLAYERS
 from statemachine.types import Format
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
-UPGRADED = (RaiseFeatureLevel(3), join_node("worker", feature_level=3))
+WORKER_JOINED = (join_node("worker"),)
 NEW, NEWER = digest_of("new"), digest_of("newer")
 
 
@@ -41,15 +41,15 @@ def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
     [(file(NEW, "report"), Code.NOT_FOUND), (file(NEW, config="hex8_3p"), Code.INVALID), (file(NEWER), Code.NOT_FOUND)],
 )
 def test_only_a_file_of_weights_for_the_config_is_a_player(known: RegisterArtifact, code: Code):
-    given(*UPGRADED, known).assert_refused(meeting(NEW), code)
+    given(*WORKER_JOINED, known).assert_refused(meeting(NEW), code)
 
 
 def test_weights_are_players_once_every_node_knows_that():
-    given(join_node("worker"), file(NEW)).assert_refused(meeting(NEW), Code.NOT_FOUND)
+    given(join_node("worker"), file(NEW), level=HEURISTIC_PLAYERS - 1).assert_refused(meeting(NEW), Code.NOT_FOUND)
 
 
 def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
-    cluster = given(*UPGRADED)
+    cluster = given(*WORKER_JOINED)
     assert selfplay_weights_digest(cluster.state, CONFIG) == ""
     settle(cluster, NEW, player_name_for_weights(NEW))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
+from statemachine.feature_levels import BRANCH_NESTING_CHECK, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.codec import MAX_DEPTH
 from tests.support.state_machine import CONFIG, define_game_config, define_template, given
 
@@ -17,17 +17,19 @@ def nested(depth: int) -> StartBranches:
 
 
 def test_the_refusal_is_the_same_whether_or_not_the_decoder_runs_out_of_stack() -> None:
-    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config())
+    cluster = given(define_template(), define_game_config())
     decodable, too_deep = (cluster.assert_refused(nested(depth), Code.INVALID, MAX_DEPTH) for depth in (100, 2_000))
     assert decodable == too_deep
 
 
-@pytest.mark.parametrize(("level", "code"), [(3, Code.INTERNAL), (4, Code.INVALID)])
+@pytest.mark.parametrize(
+    ("level", "code"), [(BRANCH_NESTING_CHECK - 1, Code.INTERNAL), (SUPPORTED_FEATURE_LEVEL, Code.INVALID)]
+)
 def test_a_stack_overflow_keeps_the_code_of_release_0_3_0_at_its_level(level: int, code: Code, monkeypatch) -> None:
     # The depth at which the decoder overflows depends on the Python version.
     def overflow(*_: object) -> str:
         raise RecursionError
 
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config())
+    cluster = given(define_template(), define_game_config(), level=level)
     monkeypatch.setattr("statemachine.settings.branches._apply_overrides_to_config_json", overflow)
     cluster.assert_refused(nested(2_000), code)

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from statemachine.artifacts.registry import list_players_in_use
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartOptionSearch, TellCandidate
 from statemachine.errors import Code, Rejected
 from statemachine.schema.matches import Faults
@@ -29,7 +28,6 @@ SEARCH = StartOptionSearch(
 
 def start_search() -> StateMachineCluster:
     return given(
-        RaiseFeatureLevel(5),
         define_template(),
         join_node("a"),
         SEARCH,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch2, TellCandidate
 from statemachine.errors import Code
 from statemachine.experiments.searches import list_reevaluation_work_item_ids, map_parameter_names_to_values
@@ -18,7 +17,7 @@ RESULT = (BeginGeneration("s", 1, (("7",),), "state"), TellCandidate("s", 1, 0, 
 
 
 def test_invalid_options_are_refused_and_a_repeat_must_have_the_same_options():
-    cluster = given(RaiseFeatureLevel(4), define_template())
+    cluster = given(define_template())
     cluster.assert_refused(replace(START, names=("a", "b")), Code.INVALID, 2, 1)
     cluster.assert_refused(replace(START, confirmations=1), Code.INVALID, "confirmations")
     cluster.assert_refused(replace(START, evaluation=None), Code.INVALID, "confirmations")
@@ -30,7 +29,7 @@ def test_invalid_options_are_refused_and_a_repeat_must_have_the_same_options():
 
 
 def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged():
-    cluster = given(RaiseFeatureLevel(4), define_template(), START)
+    cluster = given(define_template(), START)
     cluster.assert_refused(ConfirmSearch("s", ("0", "3")), Code.CONFLICT)
     cluster.apply_steps(*RESULT, ConfirmSearch("s", ("0", "3")))
     cluster.assert_refused(ConfirmSearch("s", ("4", "5")), Code.CONFLICT)
@@ -40,7 +39,7 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
 
 
 def test_cancelling_a_search_cancels_its_confirmations():
-    cluster = given(RaiseFeatureLevel(4), define_template(), START, *RESULT)
+    cluster = given(define_template(), START, *RESULT)
     names = list_reevaluation_work_item_ids(cluster.state.searches["s"])
     cluster.apply_steps(*(add_work(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
     assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]

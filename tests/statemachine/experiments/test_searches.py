@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.errors import Code
 from statemachine.experiments.searches import FAILED, build_evaluation_item_name, map_parameter_names_to_values
+from statemachine.schema.figures import Totals
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
 from tests.support.state_machine import (
+    CONFIG,
     StateMachineCluster,
     add_work,
     assign_work,
@@ -161,7 +165,8 @@ def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachi
     name = build_evaluation_item_name("s", 1, 0)
     cluster.apply_steps(join_node("a"), add_work(name, "evaluation"), assign_work(name, "a"))
     cluster.apply_steps(complete_job(name, match=build_pair_result("tuned", "random", 3)))
-    assert (cluster.status(name), cluster.state.matches, cluster.state.totals) == ("completed", {}, {})
+    assert (cluster.status(name), cluster.state.matches) == ("completed", {})
+    assert replace(cluster.state.totals[CONFIG], spent=UNSET) == Totals(CONFIG)
 
 
 def test_a_candidate_has_its_parameters_by_name() -> None:

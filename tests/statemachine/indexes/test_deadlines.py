@@ -68,7 +68,7 @@ def test_a_longer_retention_keeps_what_would_have_gone():
     assert list(cluster.state.work) == []
 
 
-def test_a_job_that_does_not_start_is_lost_after_the_present_span():
+def test_a_job_that_does_not_start_is_stopped_after_the_present_span():
     timing = st.Timing(lease_ms={"default": 200_000})
     cluster = given(
         ChangeSetting("timing", settings_codec.encode(timing)),
@@ -80,6 +80,6 @@ def test_a_job_that_does_not_start_is_lost_after_the_present_span():
     cluster.apply_steps(ChangeSetting("timing", settings_codec.encode(replace(timing, start_within_ms=210_000))))
     cluster.advance_time(190_000, beating=("a",))
     cluster.advance_time(19_000, beating=("a",))
-    assert cluster.status("w1") == "claimed"
+    assert cluster.job("w1").desired == "run"
     cluster.advance_time(2_000, beating=("a",))
-    assert cluster.status("w1") == "pending"
+    assert cluster.job("w1").desired == "stop"

@@ -11,6 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, RestartJob, SaveCheckpoint, StopJob
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code
+from statemachine.feature_levels import CHECKPOINT_FALLBACK, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.checkpoint_fallback import FREE_RESUME_FAILURES, LOADING_MS, SMALL_LOSS_MS
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.work import checkpoints
@@ -38,11 +39,9 @@ def contents_of(name: str) -> CheckpointContents:
 class Item:
     """Reports about the jobs of the item `w`, as an agent does."""
 
-    def __init__(self, max_attempts: int = 3, level: int = 5) -> None:
-        nodes = (join_node(name, feature_level=5) for name in NODES)
-        self.cluster = given(
-            RaiseFeatureLevel(level), define_template(), *nodes, add_work("w", max_attempts=max_attempts)
-        )
+    def __init__(self, max_attempts: int = 3, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
+        nodes = (join_node(name) for name in NODES)
+        self.cluster = given(define_template(), *nodes, add_work("w", max_attempts=max_attempts), level=level)
         self.names = {"": ""}
         self.directory = ""
 
@@ -310,12 +309,12 @@ def test_a_restart_that_cannot_load_what_the_first_start_left_falls_back() -> No
 
 
 def test_checkpoints_of_level_4_take_part_after_an_upgrade() -> None:
-    item = Item(level=4)
+    item = Item(level=CHECKPOINT_FALLBACK - 1)
     item.start()
     for name in ("1", "torn"):
         item.names[digest_of(name)] = name
         item.cluster.apply_steps(SaveCheckpoint(*item.key, digest_of(name), 5))
-    item.cluster.apply_steps(FailJob(*item.key, "lost", "a test"), RaiseFeatureLevel(5))
+    item.cluster.apply_steps(FailJob(*item.key, "lost", "a test"), RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert item.start() == "torn"
     item.fail("torn/packed again")
     assert item.start() == "1"
@@ -327,8 +326,8 @@ def test_checkpoints_of_level_4_take_part_after_an_upgrade() -> None:
 
 @pytest.mark.parametrize("failing_rank", [0, 1])
 def test_every_member_of_a_gang_falls_back_to_the_same_checkpoint(failing_rank: int) -> None:
-    nodes = (join_gang_node(name, feature_level=5) for name in "ab")
-    cluster = given(RaiseFeatureLevel(5), define_template(), *nodes, add_gang_work("w", max_attempts=1))
+    nodes = (join_gang_node(name) for name in "ab")
+    cluster = given(define_template(), *nodes, add_gang_work("w", max_attempts=1))
     for resumes_from, saves, exit_code in (("", ("1", "torn"), 137), ("torn", ("torn",), 1)):
         cluster.apply_steps(assign_gang("w", "a", "b"))
         members = start_gang(cluster, "w")

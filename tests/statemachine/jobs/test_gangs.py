@@ -18,6 +18,7 @@ from statemachine.commands.peers import DrainPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
+from statemachine.feature_levels import GANGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
 from statemachine.queries import node_job_assignments
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -61,7 +62,7 @@ TIMING = Timing(
 
 def queued(*steps: Step) -> StateMachineCluster:
     nodes = (join_gang_node(name, gpus=1) for name in NODES)
-    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *nodes, add_gang_work("w"), *steps)
+    return given(change_setting("timing", TIMING), *nodes, add_gang_work("w"), *steps)
 
 
 def running() -> tuple[StateMachineCluster, Job, Job]:
@@ -322,18 +323,18 @@ def test_a_cancelled_gang_can_be_retried_only_after_all_members_end_and_is_delet
 
 def branch(changes: dict[str, str], level: int) -> tuple[StateMachineCluster, StartBranches]:
     promotion = PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
-    cluster = given(RaiseFeatureLevel(level), define_game_config(), *train_candidate("m"), promotion)
+    cluster = given(define_game_config(), *train_candidate("m"), promotion, level=level)
     return cluster, StartBranches((BranchSpec(f"{CONFIG}.x", CONFIG, "x", changes),))
 
 
 def test_a_branch_cannot_ask_for_several_nodes_below_level_4() -> None:
-    cluster, start = branch({"training.stage.needs": '{"nodes": 2}'}, level=3)
+    cluster, start = branch({"training.stage.needs": '{"nodes": 2}'}, level=GANGS - 1)
     cluster.assert_refused(start, Code.INVALID)
-    cluster.apply_steps(RaiseFeatureLevel(4), start)
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), start)
 
 
 def test_a_branch_can_end_while_a_member_of_its_completed_gang_is_exiting() -> None:
-    cluster, start = branch({"weight": "5"}, level=4)
+    cluster, start = branch({"weight": "5"}, level=SUPPORTED_FEATURE_LEVEL)
     cluster.apply_steps(
         start,
         join_gang_node("a"),

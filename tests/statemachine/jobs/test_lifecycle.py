@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, StopJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code
+from statemachine.feature_levels import (
+    GAME_DEDUPLICATION,
+    STOP_BEFORE_REQUEUE,
+    SUPPORTED_FEATURE_LEVEL,
+    UNRATED_EVALUATIONS,
+)
+from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
 from tests.support.state_machine import (
+    CONFIG,
     StateMachineCluster,
     add_work,
     assign_work,
@@ -32,9 +41,9 @@ from tests.support.state_machine import (
 )
 
 
-def one_job(**more) -> StateMachineCluster:
+def one_job(level: int = SUPPORTED_FEATURE_LEVEL, **more) -> StateMachineCluster:
     """An item w1 bound to the agent of node a as job w1.1 under fence 1."""
-    return given(join_node("a"), join_node("b"), add_work("w1", **more), assign_work("w1", "a"))
+    return given(join_node("a"), join_node("b"), add_work("w1", **more), assign_work("w1", "a"), level=level)
 
 
 # --- starting ---------------------------------------------------------------------------------------
@@ -113,20 +122,20 @@ def test_a_completion_is_counted_once_however_often_it_is_reported():
     assert cluster.state.totals["square8_2p"].games == 50
 
 
-@pytest.mark.parametrize(("level", "games"), [(2, 170), (3, 70)])
+@pytest.mark.parametrize(("level", "games"), [(GAME_DEDUPLICATION - 1, 170), (SUPPORTED_FEATURE_LEVEL, 70)])
 def test_the_games_of_a_file_that_another_job_made_before_count_once(level, games):
-    cluster = given(RaiseFeatureLevel(level))
+    cluster = given(level=level)
     for work, files in {"w1": ("same",), "w2": ("same",), "w3": ("same", "new")}.items():
         outputs = tuple(games_file(name, 50 if name == "same" else 20) for name in files)
         total = sum(output.counts["games"] for output in outputs)
         cluster.apply_steps(add_work(work), claim_work(work), complete_job(work, games=total, outputs=outputs))
     assert cluster.state.totals["square8_2p"].games == games
-    assert mentions(cluster.state.work["w2"].reason, 50) is (level == 3)
+    assert mentions(cluster.state.work["w2"].reason, 50) is (level >= GAME_DEDUPLICATION)
     assert cluster.state.work["w1"].reason == ""
 
 
 def test_the_games_of_a_file_count_for_each_config_that_has_it():
-    cluster = given(RaiseFeatureLevel(3))
+    cluster = given()
     for config in ("square8_2p", "hex8_2p"):
         cluster.apply_steps(add_work(config, config=config), claim_work(config))
         cluster.apply_steps(complete_job(config, games=50, outputs=(games_file("same", 50),)))
@@ -135,7 +144,7 @@ def test_the_games_of_a_file_count_for_each_config_that_has_it():
 
 def test_games_that_a_worker_uploads_before_it_reports_them_count():
     file = games_file("shard", 50)
-    cluster = given(RaiseFeatureLevel(3), add_work("w1"), claim_work("c1"))
+    cluster = given(add_work("w1"), claim_work("c1"))
     cluster.apply_steps(RegisterArtifact(file.digest, file.size_bytes, "games", "square8_2p", "worker"))
     cluster.apply_steps(complete_job("w1", games=50, outputs=(file,)))
     assert cluster.state.totals["square8_2p"].games == 50
@@ -170,15 +179,18 @@ def test_a_training_without_a_model_is_no_success(work_type):
     cluster.assert_refused(complete_job("w1", outputs=(games_file("x", 1),)), Code.INVALID, work_type)
 
 
-def test_an_evaluation_without_a_match_is_no_success():
-    cluster = one_job(work_type="evaluation").when(start_job("w1"))
+@pytest.mark.parametrize(
+    ("level", "params"), [(UNRATED_EVALUATIONS - 1, {}), (SUPPORTED_FEATURE_LEVEL, {"participant_a": "random"})]
+)
+def test_an_evaluation_without_a_match_is_no_success(level, params):
+    cluster = one_job(level, work_type="evaluation", params=params).when(start_job("w1"))
     cluster.assert_refused(complete_job("w1", games=400), Code.INVALID, "evaluation")
 
 
 def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
     def running(params: dict[str, str]) -> StateMachineCluster:
         work = add_work("w1", "evaluation", params=params)
-        return given(RaiseFeatureLevel(3), join_node("a"), work, assign_work("w1", "a"), start_job("w1"))
+        return given(join_node("a"), work, assign_work("w1", "a"), start_job("w1"))
 
     running({"participant_a": "random"}).assert_refused(complete_job("w1"), Code.INVALID, "evaluation")
     running({}).apply_steps(complete_job("w1"))
@@ -202,7 +214,7 @@ def test_an_evaluation_counts_its_games_and_its_match():
 def test_other_work_types_do_not_affect_pipeline_totals():
     cluster = one_job(work_type="export").when(start_job("w1"), complete_job("w1"))
     assert cluster.status("w1") == "completed"
-    assert cluster.state.totals == {}
+    assert replace(cluster.state.totals[CONFIG], spent=UNSET) == Totals(CONFIG)
 
 
 def test_a_stopped_attempt_may_keep_the_valid_part_of_its_work():
@@ -302,7 +314,8 @@ def test_nothing_that_a_cancelled_items_job_still_makes_is_published():
     assert cluster.apply_steps(report) == {"published": False, "repeat": True}
     assert cluster.state.jobs["w1.1"].actual is Actual.STOPPED
     assert cluster.status("w1") == "cancelled"
-    assert (cluster.state.totals, cluster.state.artifacts) == ({}, {})
+    assert cluster.state.artifacts == {}
+    assert replace(cluster.state.totals[CONFIG], spent=UNSET) == Totals(CONFIG)
 
 
 def test_a_cancelled_items_job_may_start_fail_or_be_released_without_waking_it():
@@ -335,24 +348,21 @@ def test_training_has_a_longer_lease_than_selfplay():
     assert cluster.status("w1") == "pending"
 
 
-def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive():
-    cluster = one_job().advance_time(302_000, beating=("a",))
+@pytest.mark.parametrize(("level", "wait_ms"), [(STOP_BEFORE_REQUEUE - 1, 302_000), (SUPPORTED_FEATURE_LEVEL, 602_000)])
+def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive(level, wait_ms):
+    cluster = one_job(level).advance_time(wait_ms, beating=("a",))
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual == Actual.LOST
-    assert cluster.state.jobs["w1.1"].reason != one_job().advance_time(302_000).state.jobs["w1.1"].reason
+    assert cluster.state.jobs["w1.1"].reason != one_job(level).advance_time(wait_ms).state.jobs["w1.1"].reason
 
 
 def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away():
     """The node may have just started the job, and its report may still be in transit."""
-    late = given(RaiseFeatureLevel(3), join_node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(
-        302_000, beating=("a",)
-    )
+    late = given(join_node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(302_000, beating=("a",))
     assert (late.job("w1").desired, late.status("w1")) == (Desired.STOP, "claimed")
     late.apply_steps(start_job("w1"))
     assert late.status("w1") == "running"
-    silent = given(RaiseFeatureLevel(3), join_node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(
-        602_000, beating=("a",)
-    )
+    silent = given(join_node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(602_000, beating=("a",))
     assert silent.status("w1") == "pending", "its node neither starts it nor hands it back"
 
 

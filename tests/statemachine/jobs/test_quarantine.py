@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, StopJob
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.work import ClaimWork
 from statemachine.errors import Code
+from statemachine.feature_levels import FAIR_QUARANTINE, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PeerStatus
@@ -47,11 +47,11 @@ def test_a_success_forgives_half_of_the_failures():
 
 
 def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_hold_is_over():
-    cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"))
     for n in range(3):
         cluster.apply_steps(add_work(f"w{n}", max_attempts=1), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
     assert cluster.events("PeerHeld") == ["a"]
-    cluster.apply_steps(add_work("next"))
+    cluster.apply_steps(add_work("next"), LeavePeer("b", 1), RemovePeer("b"))
     cluster.assert_placement_refused(assign_work("next", "a"), "held", 3)
     explained = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["next"])
     assert [(r.code, r.count) for r in explained.reasons] == [("held", 1)]
@@ -61,9 +61,12 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
     cluster.apply_steps(assign_work("next", "a"))
 
 
-def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
+@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back(level):
     peers = ("a", "b", "c")
-    cluster = given(change_setting("limits", Limits(failures_before_hold=4)), *(join_node(peer) for peer in peers))
+    cluster = given(
+        change_setting("limits", Limits(failures_before_hold=4)), *(join_node(peer) for peer in peers), level=level
+    )
     items = [f"w{n}" for n in range(30)]
     cluster.apply_steps(*(add_work(work) for work in items))
     for turn in range(3):
@@ -76,8 +79,11 @@ def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
     assert cluster.events("PeerHeld") == []
 
 
-def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back():
-    cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"))
+@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, SUPPORTED_FEATURE_LEVEL])
+def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back(level):
+    cluster = given(
+        change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"), level=level
+    )
     cluster.apply_steps(add_work("b0"), assign_work("b0", "b"), fail_job("b0", "user"))
     for n in range(3):
         cluster.apply_steps(add_work(f"a{n}"), assign_work(f"a{n}", "a"), fail_job(f"a{n}", "user"))
@@ -89,15 +95,19 @@ def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back():
 
 
 def test_a_failure_of_the_machine_counts_wherever_else_it_happens_at_level_1():
-    cluster = given(change_setting("limits", Limits(failures_before_hold=2)), join_node("a"), join_node("b"))
+    cluster = given(
+        change_setting("limits", Limits(failures_before_hold=2)),
+        join_node("a"),
+        join_node("b"),
+        level=FAIR_QUARANTINE - 1,
+    )
     for work, peer in (("a0", "a"), ("b0", "b"), ("a1", "a"), ("b1", "b")):
         cluster.apply_steps(add_work(work), assign_work(work, peer), fail_job(work, "cuda"))
     assert cluster.events("PeerHeld") == ["a", "b"]
 
 
 def fleet(*nodes, **limits):
-    """A cluster at feature level 2."""
-    return given(change_setting("limits", Limits(**limits)), *nodes, RaiseFeatureLevel(2))
+    return given(change_setting("limits", Limits(**limits)), *nodes)
 
 
 CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructure", "preempted", "stopped")
@@ -108,8 +118,8 @@ CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructur
 def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_back_whatever_way_it_ends(error_class):
     """An empty error class cycles through all error classes."""
     names = ("a", "b", "c")
-    voter = join_node("v", slots=0, feature_level=2)
-    cluster = fleet(voter, *(join_node(name, feature_level=2) for name in names), failures_before_hold=4)
+    voter = join_node("v", slots=0)
+    cluster = fleet(voter, *(join_node(name) for name in names), failures_before_hold=4)
     items = [f"w{n}" for n in range(4)]
     cluster.apply_steps(*(add_work(work) for work in items))
     turn = 0
@@ -126,16 +136,16 @@ def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_
 
 
 def test_a_node_on_which_all_fails_is_held_back_while_others_do_the_same_work():
-    cluster = fleet(*(join_node(name, feature_level=2) for name in "abc"), failures_before_hold=3)
+    cluster = fleet(*(join_node(name) for name in "abc"), failures_before_hold=3)
     for n in range(3):
         cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}", "infrastructure"))
     assert cluster.events("PeerHeld") == ["a"]
 
 
 def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
-    gpu_nodes = (join_node(name, gpus=1, feature_level=2) for name in ("g1", "g2"))
-    others = (join_node(name, feature_level=2) for name in ("a", "b", "c"))
-    cluster = fleet(*gpu_nodes, *others, join_node("v", slots=0, feature_level=2), failures_before_hold=2)
+    gpu_nodes = (join_node(name, gpus=1) for name in ("g1", "g2"))
+    others = (join_node(name) for name in ("a", "b", "c"))
+    cluster = fleet(*gpu_nodes, *others, join_node("v", slots=0), failures_before_hold=2)
     for peer in ("g1", "g2", "a", "b", "c"):
         for n in range(6):
             # Each item has a different config, so failures cannot be compared between nodes.
@@ -148,8 +158,8 @@ def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
 
 def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
     for fleet_of in (
-        (join_node("a", feature_level=2),),
-        (join_node("a", gpus=1, feature_level=2), join_node("b", feature_level=2)),
+        (join_node("a"),),
+        (join_node("a", gpus=1), join_node("b")),
     ):
         cluster = fleet(*fleet_of, failures_before_hold=1, flaps_before_hold=1)
         cluster.apply_steps(add_work("w"), assign_work("w", "a"), fail_job("w"))
@@ -164,10 +174,12 @@ def test_a_job_without_a_process_does_not_count_against_its_node():
 
 
 def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
-    cluster = given(change_setting("limits", Limits(flaps_before_hold=2)), join_node("a"), add_work("w1"))
+    cluster = given(
+        change_setting("limits", Limits(flaps_before_hold=2)), join_node("a"), join_node("b"), add_work("w1")
+    )
     for _ in range(2):
         assert cluster.state.peers["a"].held_until_ms == 0
-        cluster.advance_time(50_000).apply_steps(send_heartbeats("a"))
+        cluster.advance_time(50_000, beating=("b",)).apply_steps(send_heartbeats("a"))
     assert integers_in(cluster.state.peers["a"].held_reason) == [2]
     cluster.assert_placement_refused(assign_work("w1", "a"), "held", cluster.state.peers["a"].held_reason)
     cluster.apply_steps(DrainPeer("a", False), assign_work("w1", "a"))

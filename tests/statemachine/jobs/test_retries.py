@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.work import RetryWork
+from statemachine.feature_levels import FREE_EXTERNAL_KILLS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Limits, Timing
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -88,7 +88,7 @@ def killed(cluster, times, exit_code=137, error_class="user", nodes="a"):
 
 @pytest.mark.parametrize(("error_class", "exit_code"), [("user", 137), ("user", 143), ("oom", 137)])
 def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones_do(error_class, exit_code):
-    cluster = given(RaiseFeatureLevel(3), join_node("a"), add_work("w1", max_attempts=2))
+    cluster = given(join_node("a"), add_work("w1", max_attempts=2))
     assert killed(cluster, 3, exit_code, error_class) == ["pending"] * 3
     assert cluster.state.work["w1"].attempts == 0
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
@@ -98,19 +98,25 @@ def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones
 
 
 def test_kills_on_three_nodes_hold_no_item_back_but_memory_that_ran_out_on_three_does():
-    cluster = given(RaiseFeatureLevel(3), *map(join_node, "abc"), add_work("w1", max_attempts=9))
+    cluster = given(*map(join_node, "abc"), add_work("w1", max_attempts=9))
     assert killed(cluster, 3, nodes="abc") == ["pending"] * 3
     assert cluster.state.work["w1"].failed_on == ()
-    cluster = given(RaiseFeatureLevel(3), *map(join_node, "abc"), add_work("w1", max_attempts=9))
+    cluster = given(*map(join_node, "abc"), add_work("w1", max_attempts=9))
     assert killed(cluster, 3, error_class="oom", nodes="abc") == ["pending", "pending", "failed"]
 
 
 @pytest.mark.parametrize(
     ("level", "error_class", "exit_code"),
-    [(2, "user", 137), (3, "user", 1), (3, "user", 139), (3, "timeout", 137), (3, "hung", 143)],
+    [
+        (FREE_EXTERNAL_KILLS - 1, "user", 137),
+        (SUPPORTED_FEATURE_LEVEL, "user", 1),
+        (SUPPORTED_FEATURE_LEVEL, "user", 139),
+        (SUPPORTED_FEATURE_LEVEL, "timeout", 137),
+        (SUPPORTED_FEATURE_LEVEL, "hung", 143),
+    ],
 )
 def test_a_fault_of_the_program_uses_up_an_attempt_and_so_does_every_kill_below_level_3(level, error_class, exit_code):
-    cluster = given(RaiseFeatureLevel(level), join_node("a"), add_work("w1", max_attempts=2))
+    cluster = given(join_node("a"), add_work("w1", max_attempts=2), level=level)
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
 
 
@@ -138,6 +144,7 @@ def test_an_item_that_is_always_requeued_eventually_fails():
     cluster = given(add_work("w1", max_attempts=1))
     for n in range(20):
         assert cluster.status("w1") == "pending"
+        cluster.advance_time(cluster.state.work["w1"].ready_at_ms - cluster.now_ms)
         cluster.apply_steps(claim_work(f"c{n}"), fail_job("w1", "preempted", "spot node taken away"))
     assert cluster.status("w1") == "failed"
     assert mentions(cluster.state.work["w1"].reason, 20)

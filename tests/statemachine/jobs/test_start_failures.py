@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, ReleaseJob
 from statemachine.commands.peers import DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import START_FAILURE_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import start_failures
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.settings import Limits, Timing
@@ -37,9 +37,9 @@ WINDOW_MS = 10_000
 TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, lease_ms={"default": WINDOW_MS})
 
 
-def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
+def cluster_with(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
-    cluster = given(RaiseFeatureLevel(level), *settings, *map(join_gang_node, NODES)).advance_time(1)
+    cluster = given(*settings, *map(join_gang_node, NODES), level=level).advance_time(1)
     cluster.apply_steps(*steps)
     return cluster
 
@@ -57,7 +57,7 @@ def released(work: str) -> Step:
     return lambda cluster: ReleaseJob(f"{work}.1", cluster.state.jobs[f"{work}.1"].fence, "it cannot run here")
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [START_FAILURE_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
 @pytest.mark.parametrize("fault", ["hangs", "fails", "releases"])
 def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, level: int) -> None:
     cluster = cluster_with(add_work("w"), assign_work("w", "a"), level=level)
@@ -67,7 +67,7 @@ def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, leve
         cluster.apply_steps(fail_job("w", "infrastructure") if fault == "fails" else released("w"))
     work = cluster.state.work["w"]
     assert (work.status, work.attempts, work.failed_on) == ("pending", 0, ())
-    assert counts(cluster) == ({"selfplay": 1, ANY_WORK_TYPE: 1} if level == 5 else {})
+    assert counts(cluster) == ({"selfplay": 1, ANY_WORK_TYPE: 1} if level >= START_FAILURE_RECORDS else {})
     assert cluster.copy_via_snapshot().state.peers == cluster.state.peers
     check_indexes(cluster.state)
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob, RenewJobs, StopJob
+from statemachine.feature_levels import START_LEASES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Timing
 from statemachine.types import JobProgress
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members, start_gang
@@ -27,9 +28,9 @@ TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, l
 RENEWAL = RenewJobs((JobProgress("w.1", 1),))
 
 
-def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> StateMachineCluster:
-    nodes = (join_gang_node(name, feature_level=5) for name in "ab")
-    return given(RaiseFeatureLevel(level), change_setting("timing", timing), *nodes, *steps)
+def cluster_with(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL, timing: Timing = TIMING) -> StateMachineCluster:
+    nodes = (join_gang_node(name) for name in "ab")
+    return given(change_setting("timing", timing), *nodes, *steps, level=level)
 
 
 def assert_requeued_after(cluster: StateMachineCluster, wait_ms: int) -> None:
@@ -37,7 +38,7 @@ def assert_requeued_after(cluster: StateMachineCluster, wait_ms: int) -> None:
     assert cluster.advance_time(1).status("w") == "pending"
 
 
-@pytest.mark.parametrize(("level", "wait_ms"), [(4, LEASE_MS), (5, WINDOW_MS)])
+@pytest.mark.parametrize(("level", "wait_ms"), [(START_LEASES - 1, LEASE_MS), (SUPPORTED_FEATURE_LEVEL, WINDOW_MS)])
 def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level: int, wait_ms: int) -> None:
     cluster = cluster_with(add_work("w"), assign_work("w", "a"), level=level)
     assert cluster.job("w").lease_ms == wait_ms
@@ -82,7 +83,9 @@ def test_every_member_of_a_gang_has_a_start_lease() -> None:
 
 
 def test_raising_the_level_does_not_shorten_the_lease_of_an_assigned_job() -> None:
-    cluster = cluster_with(add_work("w"), assign_work("w", "a"), RaiseFeatureLevel(5), level=4)
+    cluster = cluster_with(
+        add_work("w"), assign_work("w", "a"), RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), level=START_LEASES - 1
+    )
     twin = cluster.copy_via_snapshot()
     assert_requeued_after(cluster, LEASE_MS)
     assert_requeued_after(twin, LEASE_MS)

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork2
+from statemachine.feature_levels import MODEL_LINEAGE, SUPPORTED_FEATURE_LEVEL
 from statemachine.models import lineage
 from statemachine.schema.models import Source
 from statemachine.settings import Retention
@@ -44,8 +44,8 @@ def learns(name, *games, init="", **told):
     return produce_models(add_work(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
 
 
-def fleet(level=3, **template):
-    cluster = given(RaiseFeatureLevel(level), join_node("a", slots=9))
+def fleet(level=SUPPORTED_FEATURE_LEVEL, **template):
+    cluster = given(join_node("a", slots=9), level=level)
     return cluster.when(change_setting(f"template/{TEMPLATE}", Template(("run",), **template)))
 
 
@@ -121,7 +121,7 @@ def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
 
 
 def test_programs_that_come_with_a_node_are_those_of_its_release():
-    cluster = given(RaiseFeatureLevel(3), join_node("a", release="0.3.0"))
+    cluster = given(join_node("a", release="0.3.0"))
     argv = ("{python}", "-m", "executors.workloads.training")
     cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv)), *play_games("g", 10), *learns("m", "g"))
     row = cluster.state.derivations[digest_of("m")]
@@ -129,7 +129,7 @@ def test_programs_that_come_with_a_node_are_those_of_its_release():
 
 
 def test_an_older_level_stores_no_lineage_but_reports_existing_records():
-    cluster = fleet(level=2)
+    cluster = fleet(level=MODEL_LINEAGE - 1)
     cluster.apply_steps(*play_games("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
     assert not cluster.state.derivations
     assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
@@ -138,7 +138,7 @@ def test_an_older_level_stores_no_lineage_but_reports_existing_records():
 
 @pytest.mark.parametrize("again", [False, True])
 def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_same_id(again):
-    cluster = fleet(level=2)
+    cluster = fleet(level=MODEL_LINEAGE - 1)
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *learns("m"))
     cluster.advance_time(120_000, beating=("a",))
     if again:
@@ -149,7 +149,7 @@ def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_s
 
 
 def test_a_pending_item_with_the_id_of_a_deleted_training_item_is_not_its_producer():
-    cluster = fleet(level=2)
+    cluster = fleet(level=MODEL_LINEAGE - 1)
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *learns("m"))
     cluster.advance_time(120_000, beating=("a",))
     cluster.apply_steps(add_work("train-m", "training"))

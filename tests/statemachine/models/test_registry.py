@@ -10,6 +10,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.errors import Code
+from statemachine.feature_levels import PROMOTION_OF_REJECTED_MODELS, REPEATABLE_GATING, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
@@ -33,9 +34,9 @@ def promoted(name, previous="", evidence=INITIAL, config=CONFIG) -> PromoteModel
     return PromoteModel(config, digest_of(name), digest_of(previous) if previous else "", evidence)
 
 
-def crowned(*names: str) -> StateMachineCluster:
+def crowned(*names: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """A cluster whose first model is the champion; the others are candidates."""
-    cluster = given(*(step for name in names for step in train_candidate(name)))
+    cluster = given(*(step for name in names for step in train_candidate(name)), level=level)
     cluster.apply_steps(promoted(names[0]))
     return cluster
 
@@ -156,8 +157,8 @@ def test_a_promotion_is_of_a_known_model_of_that_config():
     cluster.assert_refused(promoted("m", config="hex8_3p"), Code.INVALID, CONFIG, "hex8_3p")
 
 
-def test_only_a_candidate_is_promoted():
-    cluster = crowned("old", "new")
+def test_the_promotion_of_a_rejected_model_waits_for_its_feature_level():
+    cluster = crowned("old", "new", level=PROMOTION_OF_REJECTED_MODELS - 1)
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
     cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     why = Evidence("operator", note="I like it")
@@ -166,11 +167,18 @@ def test_only_a_candidate_is_promoted():
     )
 
 
-def test_an_operator_overrules_a_verdict_with_a_reason_that_is_kept_and_told():
-    cluster = crowned("old", "new")
+def build_cluster_with_rejected_model() -> StateMachineCluster:
+    """Build a cluster in which the model `new` was rejected for an abandoned gauntlet before an upgrade."""
+    cluster = crowned("old", "new", level=REPEATABLE_GATING - 1)
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
-    assert status(cluster, "new") is ModelStatus.REJECTED, "by the rules of the release before"
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert status(cluster, "new") is ModelStatus.REJECTED
+    return cluster
+
+
+def test_an_operator_overrules_a_verdict_with_a_reason_that_is_kept_and_told():
+    cluster = build_cluster_with_rejected_model()
     cluster.assert_refused(promoted("new", "old", Evidence("operator")), Code.EVIDENCE, "note")
     cluster.apply_steps(promoted("new", "old", Evidence("operator", note="its test was broken")))
     assert (status(cluster, "old"), status(cluster, "new")) == (ModelStatus.FORMER, ModelStatus.CHAMPION)
@@ -181,17 +189,13 @@ def test_an_operator_overrules_a_verdict_with_a_reason_that_is_kept_and_told():
 
 
 def test_a_rejected_model_that_passes_a_later_test_is_promoted():
-    cluster = crowned("old", "new")
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
+    cluster = build_cluster_with_rejected_model()
     cluster.apply_steps(promoted("new", "old", passed(cluster, "g2", "new", "old")))
     assert status(cluster, "new") is ModelStatus.CHAMPION
 
 
 def test_a_rejected_model_whose_file_was_forgotten_is_not_promoted():
-    cluster = crowned("old", "new")
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
+    cluster = build_cluster_with_rejected_model()
     cluster.apply_steps(ForgetArtifact(digest_of("new"), "old"))
     cluster.assert_refused(
         promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12]
@@ -200,7 +204,7 @@ def test_a_rejected_model_whose_file_was_forgotten_is_not_promoted():
 
 def test_a_candidate_whose_test_failed_and_whose_file_was_forgotten_is_not_promoted():
     cluster = crowned("old", "new")
-    cluster.apply_steps(RaiseFeatureLevel(2), StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
     cluster.apply_steps(
         ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), ForgetArtifact(digest_of("new"), "old")
     )
@@ -239,7 +243,6 @@ def test_any_work_that_makes_a_model_file_makes_a_candidate(work_type):
 
 def test_a_candidate_that_cannot_play_is_refused_with_the_reason():
     cluster = crowned("old", "new")
-    cluster.apply_steps(RaiseFeatureLevel(2))
     refusal = RefuseModel(CONFIG, digest_of("new"), "it cannot play: no zip file")
     assert cluster.apply_steps(refusal) is True
     assert cluster.apply_steps(refusal) is False

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from statemachine.alarms.current import active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.errors import Code
+from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL, UNGATED_PROMOTION
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.types import Evidence
 from tests.support.state_machine import (
@@ -29,16 +30,16 @@ def promotion(name: str, previous: str) -> PromoteModel:
     return PromoteModel(CONFIG, digest_of(name), digest_of(previous), Evidence("ungated"))
 
 
-def with_candidates(level: int = 4) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), *train_candidate("a"))
+def with_candidates(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    cluster = given(define_template(), define_game_config(), *train_candidate("a"), level=level)
     cluster.apply_steps(
         PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *train_candidate("b"), *train_candidate("c")
     )
     return cluster
 
 
-def ungated() -> StateMachineCluster:
-    cluster = with_candidates()
+def ungated(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    cluster = with_candidates(level)
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(
         change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always")))
@@ -57,13 +58,14 @@ def has_alert(cluster: StateMachineCluster) -> bool:
 
 
 def test_only_a_config_without_a_gate_may_promote_without_a_match() -> None:
-    with_candidates(3).assert_refused(promotion("b", "a"), Code.INVALID, "ungated")
+    with_candidates(level=UNGATED_PROMOTION - 1).assert_refused(promotion("b", "a"), Code.INVALID, "ungated")
     with_candidates().assert_refused(promotion("b", "a"), Code.EVIDENCE, "gate.promote")
     assert ungated().state.index.champions[CONFIG] == digest_of("b")
 
 
-def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
-    cluster = ungated()
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_clear_regression_alerts_until_a_champion_catches_up(level: int) -> None:
+    cluster = ungated(level)
     record(cluster, "b", "a", wins=20, losses=30)
     assert not has_alert(cluster)
     record(cluster, "b", "a", wins=20, losses=30)
@@ -80,8 +82,9 @@ def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
     assert not has_alert(cluster)
 
 
-def test_a_rollback_clears_the_alert() -> None:
-    cluster = ungated()
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_rollback_clears_the_alert(level: int) -> None:
+    cluster = ungated(level)
     cluster.apply_steps(promotion("c", "b"))
     record(cluster, "b", "c", wins=10, losses=0)
     assert has_alert(cluster)

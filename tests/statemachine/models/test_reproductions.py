@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from statemachine import queries
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.errors import Code
 from statemachine.models.registry import list_deletable_models
@@ -42,9 +41,7 @@ MODEL = digest_of("m")
 
 def cluster_with(*made, version=OLD):
     """Build a cluster in which an item read the file `g` and produced these models with the given code version."""
-    cluster = given(
-        RaiseFeatureLevel(3), join_node("a", slots=9), change_setting("retention", Retention(work_ms=MINUTE))
-    )
+    cluster = given(join_node("a", slots=9), change_setting("retention", Retention(work_ms=MINUTE)))
     cluster.apply_steps(
         change_setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), define_project(version)
     )
@@ -138,7 +135,7 @@ def test_missing_inputs_are_listed(lose, said):
 
 
 def test_of_many_deleted_files_a_few_are_named():
-    cluster = given(RaiseFeatureLevel(3), join_node("a"))
+    cluster = given(join_node("a"))
     cluster.apply_steps(*produce_models(add_work("t", "training", inputs=build_game_inputs(*"123456789")), "m"))
     detail = cluster.assert_refused(
         ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6
@@ -147,6 +144,6 @@ def test_of_many_deleted_files_a_few_are_named():
 
 
 def test_a_model_whose_file_is_deleted_cannot_be_kept():
-    cluster = given(RaiseFeatureLevel(3), *train_candidate("first"), *train_candidate("m"))
+    cluster = given(*train_candidate("first"), *train_candidate("m"))
     cluster.state.artifacts.pop(MODEL)
     cluster.assert_refused(KeepModel(MODEL, keep=True), Code.CONFLICT, MODEL[:12])

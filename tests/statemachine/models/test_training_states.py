@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel, ReproduceModel, RollbackModel
 from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphanedStates
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
+from statemachine.feature_levels import ORPHAN_ORIGINS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.training_states import (
     find_reason_training_must_wait,
     find_training_state_to_continue,
@@ -48,8 +48,8 @@ BRANCH, OTHER_CONFIG = f"{CONFIG}.fork", "hex8_2p"
 START_BRANCH = StartBranches((BranchSpec(BRANCH, CONFIG, "fork"),))
 
 
-def new_cluster(*steps: Step, level: int = 5) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), define_template(state=True), define_game_config(), join_node("a"), *steps)
+def new_cluster(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(define_template(state=True), define_game_config(), join_node("a"), *steps, level=level)
 
 
 def state_digest(number: int) -> str:
@@ -99,7 +99,7 @@ def recovered_model(number: int, status: ModelStatus = ModelStatus.CANDIDATE, **
     return RegisterOrphan2(digest_of(str(number)), 10, "model", ("a",), CONFIG, status=status, origin=origin)
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [ORPHAN_ORIGINS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_champion_without_state_starts_a_new_line_unless_its_job_had_an_input_state(level: int) -> None:
     cluster = new_cluster(*training(1), *training(2, start=1, has_state=False), promotion(2), level=level)
     assert continued(cluster) == pair(1, 2)
@@ -190,7 +190,7 @@ def test_a_config_that_trains_without_state_does_not_wait_after_a_restore() -> N
 
 
 def test_a_restore_below_level_5_records_no_missing_reports() -> None:
-    assert anew(new_cluster(level=4)).state.cluster.orphaned_states is UNSET
+    assert anew(new_cluster(level=ORPHAN_ORIGINS - 1)).state.cluster.orphaned_states is UNSET
 
 
 @pytest.mark.parametrize("numbers", [(2, 3), (3, 2)])

@@ -10,7 +10,7 @@ from statemachine.alarms.current import active_alarms
 from statemachine.artifacts import last_copies
 from statemachine.cluster.tokens import NODE_EXPIRED
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, JoinPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import (
     CreateEphemeralJoinToken,
@@ -55,7 +55,7 @@ def redeem(secret: str, peer: str = "pod", join: str = "value") -> RedeemToken:
 
 
 def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), token or join_value(), redeem("first"), ephemeral(join_node("pod")))
+    return given(token or join_value(), redeem("first"), ephemeral(join_node("pod")))
 
 
 def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
@@ -126,7 +126,7 @@ def test_a_new_join_token_with_an_old_name_reclaims_nothing():
 def test_a_join_value_never_takes_the_id_of_a_permanent_node():
     voters = ConfigureVoters((VoterInfo("v", "v:1", "http://v:2"),))
     host = change_setting("host/ssh-1", st.Host(gateway="box", address="127.0.0.1", user="u"))
-    cluster = given(RaiseFeatureLevel(4), voters, join_value(), join_node("box"), host).advance_time(DEAD_MS)
+    cluster = given(voters, join_value(), join_node("box"), host).advance_time(DEAD_MS)
     for peer in ("v", "box", "ssh-1"):
         cluster.assert_refused(redeem("first", peer), Code.CONFLICT, f"'{peer}'")
     cluster.assert_refused(ephemeral(join_node("v")), Code.INVALID, "'v'")
@@ -157,9 +157,7 @@ def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
 
 @pytest.mark.parametrize(("reason", "alerts"), [(STOPPING, []), (f"{PREEMPTED}: now", []), ("low disk", ["not_ready"])])
 def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]):
-    cluster = given(
-        RaiseFeatureLevel(4), ephemeral(replace(join_node("pod"), facts=build_peer_facts(not_ready=reason)))
-    )
+    cluster = given(ephemeral(replace(join_node("pod"), facts=build_peer_facts(not_ready=reason))))
     assert [alarm.kind for alarm in active_alarms(cluster.state)] == alerts
     file = RegisterArtifact(digest=digest_of("f"), size_bytes=1, artifact_kind="file", config="", peer="pod")
     cluster.apply_steps(file, DrainPeer("pod", True))
@@ -171,7 +169,7 @@ def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():
         return replace(join_node(name), facts=build_peer_facts(labels=("storage",)), address=f"http://{name}")
 
     voter = replace(join_node("v"), role="voter", address="http://v")
-    cluster = given(RaiseFeatureLevel(4), voter, labelled("disk"), ephemeral(labelled("pod")), join_node("box"))
+    cluster = given(voter, labelled("disk"), ephemeral(labelled("pod")), join_node("box"))
     assert [peer.peer for peer in last_copies.list_permanent_nodes_to_upload_to(cluster.state, digest_of("f"))] == [
         "disk",
         "v",

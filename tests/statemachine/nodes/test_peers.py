@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats, RemovePeer, VouchForPeer
 from statemachine.errors import Code
+from statemachine.feature_levels import CLONE_REJECTION, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Retention
@@ -85,6 +86,9 @@ def test_a_rebooted_machine_has_lost_its_jobs_at_once_and_nobody_is_to_blame():
     cluster = given(
         join_node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), start_job("w1"), assign_work("w2", "a")
     )
+    # A new boot ID is refused as a clone until the node is suspect.
+    cluster.advance_time(46_000)
+    assert (cluster.status("w1"), cluster.status("w2")) == ("running", "claimed")
     cluster.apply_steps(join_node("a", incarnation=2, boot="boot2"))
     assert (cluster.status("w1"), cluster.status("w2")) == ("pending", "pending")
     assert cluster.state.jobs["w1.1"].actual == "lost"
@@ -133,7 +137,7 @@ def test_a_silent_peer_is_suspected_then_dead_then_forgotten():
     assert seen == ["alive", "suspect", "suspect", "dead", "dead"]
     cluster.advance_time(2_000)
     assert cluster.state.peers == {}
-    assert cluster.events() == ["SettingChanged", "PeerJoined", "PeerSuspected", "PeerDied", "PeerRemoved"]
+    assert cluster.events()[2:] == ["PeerJoined", "PeerSuspected", "PeerDied", "PeerRemoved"]
     assert list(cluster.state.index.peers_by_status.values()) == [0, 0, 0]
 
 
@@ -188,7 +192,7 @@ def test_draining_takes_a_peer_out_of_placement_and_back_in():
     cluster.apply_steps(DrainPeer("a", False))
     row = cluster.state.peers["a"]
     assert (row.draining, row.drain_reason, row.drain_deadline_ms) == (False, "", 0)
-    assert cluster.events()[1:] == ["PeerDrained", "PeerUndrained"]
+    assert cluster.events()[2:] == ["PeerDrained", "PeerUndrained"]
     cluster.assert_refused(DrainPeer("z", True), Code.NOT_FOUND, "'z'")
 
 
@@ -264,16 +268,16 @@ def test_a_failure_of_a_worker_that_is_no_peer_blames_nobody():
     assert cluster.state.peers == {}
 
 
-@pytest.mark.parametrize(("level", "refused"), [(3, False), (4, True)])
+@pytest.mark.parametrize(("level", "refused"), [(CLONE_REJECTION - 1, False), (SUPPORTED_FEATURE_LEVEL, True)])
 def test_a_clone_with_the_same_address_cannot_evict_a_live_node(level, refused):
-    cluster = given(RaiseFeatureLevel(level), join_node("a"), add_work("w"), assign_work("w", "a")).advance_time(40_000)
+    cluster = given(join_node("a"), add_work("w"), assign_work("w", "a"), level=level).advance_time(40_000)
     cluster.when(join_node("a", incarnation=2, boot="clone"))
     assert (cluster.state.peers["a"].boot_id == "boot1") == refused
     assert bool(cluster.state.index.live_jobs_of("a")) == refused
 
 
 def test_a_restart_joins_at_once_and_a_reboot_once_the_old_process_is_suspect():
-    cluster = given(RaiseFeatureLevel(4), join_node("a"), join_node("a", incarnation=2))
+    cluster = given(join_node("a"), join_node("a", incarnation=2))
     rebooted = join_node("a", incarnation=3, boot="boot2")
     cluster.assert_refused(rebooted, Code.CONFLICT)
     cluster.advance_time(cluster.state.timing.suspect_after_ms).apply_steps(rebooted)
@@ -281,4 +285,4 @@ def test_a_restart_joins_at_once_and_a_reboot_once_the_old_process_is_suspect():
 
 def test_a_rebooted_ssh_host_joins_at_once():
     before, after = (replace(join_node("h", incarnation=n, boot=f"boot{n}"), role="ssh") for n in (1, 2))
-    assert given(RaiseFeatureLevel(4), before, after).state.peers["h"].boot_id == "boot2"
+    assert given(before, after).state.peers["h"].boot_id == "boot2"

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.alarms.current import active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm
@@ -40,7 +39,7 @@ def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> State
         change_setting(f"machine/{NAME}", Machine(rented=RENTED)),
         change_setting("rentals", Rentals({NAME: rental}, types=types)),
     )
-    return given(RaiseFeatureLevel(5), define_template(), join_node(NAME), add_work("x"), *records)
+    return given(define_template(), join_node(NAME), add_work("x"), *records)
 
 
 def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:

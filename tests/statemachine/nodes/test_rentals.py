@@ -4,8 +4,6 @@ import pytest
 
 from statemachine.alarms.current import active_alarms
 from statemachine.alarms.rented_machines import HELD_TIMEOUT_MS, TERMINATION_TIMEOUT_MS
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import BLOCKED_PILOTS
 from statemachine.nodes.rentals import machine_name_prefix, matches_cluster_machine_name_format
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions
@@ -34,7 +32,7 @@ def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> No
     kept = Rentals(
         {"rented-1": Rental("l4", 35, 0), "rented-2": Rental("l4", 35, 0, ending_ms=1)}, failures={"l4": 2, "h100": 1}
     )
-    cluster = given(RaiseFeatureLevel(3), change_setting("machine/rented-2", ending), change_setting("rentals", kept))
+    cluster = given(change_setting("machine/rented-2", ending), change_setting("rentals", kept))
     assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
     cluster.advance_time(TERMINATION_TIMEOUT_MS + 1)
     found = {alarm.kind: alarm.sentence for alarm in active_alarms(cluster.state)}
@@ -47,7 +45,6 @@ def test_the_alerts_about_pilots_quote_the_batch_schedulers_reason() -> None:
     held = Rental("l4", 0, 0, queued_ms=1, blocked="JobHeldAdmin", blocked_ms=1)
     failed = Rental("a100", 0, 0, "failed", gone=True, queued_ms=1, blocked="BadConstraints", blocked_ms=1)
     cluster = given(
-        RaiseFeatureLevel(BLOCKED_PILOTS),
         change_setting("autoscaling", Autoscaling(enabled=True)),
         change_setting("machine/rented-1", Machine(rented=Rented("l4"))),
         change_setting("rentals", Rentals({"rented-1": held, "rented-2": failed}, failures={"a100": 2})),

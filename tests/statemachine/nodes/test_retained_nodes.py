@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import astuple
 
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.orphans import ReportOrphanedStates
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
+from statemachine.feature_levels import DEAD_NODE_RETENTION, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes import peers
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
@@ -32,10 +32,10 @@ def _check_often(monkeypatch):
     monkeypatch.setattr(peers, "RETAINED_NODE_CHECK_MS", 10_000)
 
 
-def after_outage(kind: str, level: int = 5) -> StateMachineCluster:
+def after_outage(kind: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
     retention = change_setting("retention", Retention(dead_peer_ms=RETENTION_MS))
-    cluster = given(RaiseFeatureLevel(level), retention, join_node("nas"), join_node("gpu"))
+    cluster = given(retention, join_node("nas"), join_node("gpu"), level=level)
     cluster.apply_steps(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
     cluster.apply_steps(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
     return cluster.advance_time(RETENTION_MS + 30_000, beating=("gpu",))
@@ -43,7 +43,12 @@ def after_outage(kind: str, level: int = 5) -> StateMachineCluster:
 
 @pytest.mark.parametrize(
     ("kind", "level", "is_retained"),
-    [("model", 5, True), (TRAINING_STATE, 5, True), ("games", 5, False), (TRAINING_STATE, 4, False)],
+    [
+        ("model", SUPPORTED_FEATURE_LEVEL, True),
+        (TRAINING_STATE, SUPPORTED_FEATURE_LEVEL, True),
+        ("games", SUPPORTED_FEATURE_LEVEL, False),
+        (TRAINING_STATE, DEAD_NODE_RETENTION - 1, False),
+    ],
 )
 def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
     cluster = after_outage(kind, level)
@@ -69,7 +74,7 @@ def test_an_operator_can_retire_the_node():
 @pytest.mark.parametrize("trains_with_state", [False, True])
 def test_a_node_whose_orphans_training_waits_for_stays_listed(has_reported, trains_with_state):
     retention = change_setting("retention", Retention(dead_peer_ms=RETENTION_MS))
-    cluster = given(RaiseFeatureLevel(5), retention, define_template(state=trains_with_state), join_node("nas"))
+    cluster = given(retention, define_template(state=trains_with_state), join_node("nas"))
     cluster.machine.begin_new_cluster("n" * 24, VoterInfo("a", "host:1"), "restored")
     if has_reported:
         cluster.apply_steps(ReportOrphanedStates("nas", (CONFIG,)))

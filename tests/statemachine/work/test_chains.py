@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from statemachine.artifacts.replication import required_copies
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.errors import Code
+from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, STAGES_AFTER_TRAINING, SUPPORTED_FEATURE_LEVEL
 from statemachine.models import lineage
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.types import Input, Output, Take, is_valid_id
@@ -36,8 +36,8 @@ def output(path: str, kind: str = "dataset") -> Output:
     return Output(path, digest_of(path), 100, kind)
 
 
-def new_cluster(level: int = 4) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"))
+def new_cluster(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(define_template(), define_game_config(), join_node("a"), level=level)
 
 
 def inputs_of(cluster: StateMachineCluster, work: str) -> dict[str, str]:
@@ -65,7 +65,7 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
 def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -> None:
     take = Take("data-", "shuffle", "*")
     shuffle = run_work(add_work("shuffle", "other"), outputs=(output("a"),))
-    cluster = new_cluster(3)
+    cluster = new_cluster(level=MULTIPLE_OUTPUT_INPUTS - 1)
     cluster.apply_steps(*shuffle)
     cluster.assert_refused(add_upstream_inputs(add_work("reader", "other"), take), Code.INVALID, "shuffle")
     cluster = new_cluster()
@@ -83,7 +83,7 @@ def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     assert cluster.copy_via_snapshot().status("reader") == "cancelled"
 
 
-def trained_with_export(level: int = 4) -> StateMachineCluster:
+def trained_with_export(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
     cluster = new_cluster(level)
     cluster.apply_steps(
@@ -129,7 +129,14 @@ def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model()
         assert ("weights", CONFIG) not in state.index.held["a"]
 
 
-@pytest.mark.parametrize(("level", "kind"), [(3, "weights"), (4, "games"), (4, TRAINING_STATE)])
+@pytest.mark.parametrize(
+    ("level", "kind"),
+    [
+        (MULTIPLE_OUTPUT_INPUTS - 1, "weights"),
+        (SUPPORTED_FEATURE_LEVEL, "games"),
+        (SUPPORTED_FEATURE_LEVEL, TRAINING_STATE),
+    ],
+)
 def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int, kind: str) -> None:
     cluster = new_cluster(level)
     cluster.apply_steps(*run_work(add_work("first", "other"), outputs=(output("same", kind),)))
@@ -138,7 +145,7 @@ def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int,
 
 
 def test_the_links_and_the_state_mean_nothing_below_level_4() -> None:
-    state = trained_with_export(3).state
+    state = trained_with_export(level=STAGES_AFTER_TRAINING - 1).state
     assert not state.models[digest_of("raw")].state
     assert not state.derivations[digest_of("raw")].state
     assert required_copies(state, TRAINING_STATE) == 1

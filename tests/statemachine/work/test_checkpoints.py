@@ -15,6 +15,7 @@ from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
 from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code
+from statemachine.feature_levels import CHECKPOINT_REPLICATION, CHECKPOINTS_AFTER_CANCELLATION, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Artifacts, Retention
 from statemachine.types import Output
 from statemachine.work import checkpoints
@@ -44,17 +45,17 @@ def saved(work: str, digest: str = ONE) -> Callable[[StateMachineCluster], Comma
     return build
 
 
-def running(*more: object) -> StateMachineCluster:
+def running(*more: object, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     steps = (
         define_template(),
-        join_node("a", feature_level=4),
-        join_node("b", feature_level=4),
+        join_node("a"),
+        join_node("b"),
         add_work("w"),
         assign_work("w", "a"),
         start_job("w"),
         *more,
     )
-    return given(*steps)  # type: ignore[arg-type]
+    return given(*steps, level=level)  # type: ignore[arg-type]
 
 
 def test_the_next_attempt_on_another_node_is_given_the_checkpoint_and_who_has_it() -> None:
@@ -71,9 +72,14 @@ def test_a_first_attempt_has_none() -> None:
     assert assignment.checkpoint is None
 
 
-def test_a_newer_checkpoint_takes_the_place_of_the_one_before() -> None:
-    cluster = running(saved("w"), fail_job("w", "preempted"), assign_work("w", "b"), start_job("w"), saved("w", TWO))
-    assert list(cluster.state.artifacts) == [TWO]
+@pytest.mark.parametrize(
+    ("level", "stored"), [(CHECKPOINT_REPLICATION - 1, [TWO]), (SUPPORTED_FEATURE_LEVEL, [ONE, TWO])]
+)
+def test_a_newer_checkpoint_takes_the_place_of_the_one_before(level: int, stored: list[str]) -> None:
+    cluster = running(
+        saved("w"), fail_job("w", "preempted"), assign_work("w", "b"), start_job("w"), saved("w", TWO), level=level
+    )
+    assert list(cluster.state.artifacts) == stored
     assert cluster.state.artifacts[TWO].holders == ("b",)
     cluster.when(fail_job("w", "preempted"), assign_work("w", "a"))
     (assignment,) = queries.node_job_assignments(cluster.state, "a")
@@ -117,14 +123,14 @@ def test_a_checkpoint_under_a_fence_that_is_over_is_refused() -> None:
 
 
 def test_an_item_that_was_cancelled_takes_no_checkpoint_below_level_5() -> None:
-    cluster = running(RaiseFeatureLevel(4), CancelWork("w", "a test"))
+    cluster = running(CancelWork("w", "a test"), level=CHECKPOINTS_AFTER_CANCELLATION - 1)
     assert cluster.apply_steps(SaveCheckpoint("w.1", 1, ONE, 5)) is False
     assert not cluster.state.artifacts
 
 
 def test_a_retry_on_another_node_resumes_from_what_the_cancelled_job_saved() -> None:
-    nodes = (join_node(name, feature_level=5) for name in "ab")
-    cluster = given(RaiseFeatureLevel(5), define_template(), *nodes, add_work("w"), assign_work("w", "a"))
+    nodes = (join_node(name) for name in "ab")
+    cluster = given(define_template(), *nodes, add_work("w"), assign_work("w", "a"))
     cluster.apply_steps(start_job("w"), saved("w", ONE), CancelWork("w", "a test"), saved("w", TWO))
     cluster.apply_steps(fail_job("w", "stopped"), RetryWork("w"), assign_work("w", "b"))
     (assignment,) = queries.node_job_assignments(cluster.state, "b")
@@ -145,7 +151,6 @@ def test_a_file_of_another_kind_is_no_checkpoint() -> None:
 # --- feature level 4 ------------------------------------------------------------------------------
 
 THREE, FOUR, FIVE = digest_of("three"), digest_of("four"), digest_of("five")
-LEVEL_4 = RaiseFeatureLevel(4)
 
 
 def kept(cluster: StateMachineCluster) -> list[str]:
@@ -153,7 +158,7 @@ def kept(cluster: StateMachineCluster) -> list[str]:
 
 
 def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), saved("w", THREE))
+    cluster = running(saved("w", ONE), saved("w", TWO), saved("w", THREE))
     assert kept(cluster) == [THREE, TWO]
     cluster.apply_steps(fail_job("w", "preempted"), assign_work("w", "b"), start_job("w"), saved("w", FOUR))
     assert kept(cluster) == [FOUR, THREE]
@@ -161,7 +166,7 @@ def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
 
 
 def test_a_checkpoint_displaces_a_replicated_one_only_after_it_has_left_its_node() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
+    cluster = running(saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
     cluster.apply_steps(saved("w", THREE), saved("w", FOUR), saved("w", FIVE))
     assert kept(cluster) == [FIVE, FOUR, TWO, ONE]
     cluster.apply_steps(AddHolder(FOUR, "b"))
@@ -171,14 +176,14 @@ def test_a_checkpoint_displaces_a_replicated_one_only_after_it_has_left_its_node
 
 
 def test_a_copy_that_is_reported_as_damaged_does_not_count_as_replicated() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
+    cluster = running(saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
     cluster.apply_steps(ReportCorruptCopy(TWO, "b", "a"), saved("w", THREE), AddHolder(THREE, "b"))
     assert ONE in kept(cluster)
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copies(seed: int) -> None:
-    rng, cluster = random.Random(seed), running(LEVEL_4)
+    rng, cluster = random.Random(seed), running()
     order: list[str] = []
     replicated: set[str] = set()
     for step in range(60):
@@ -197,7 +202,7 @@ def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copi
 
 
 def test_all_checkpoints_of_a_cancelled_item_are_deleted_with_it() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), fail_job("w", "preempted"))
+    cluster = running(saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), fail_job("w", "preempted"))
     cluster.apply_steps(
         assign_work("w", "b"), start_job("w"), saved("w", THREE), fail_job("w", "preempted"), CancelWork("w", "a test")
     )
@@ -208,25 +213,32 @@ def test_all_checkpoints_of_a_cancelled_item_are_deleted_with_it() -> None:
 
 
 def test_the_checkpoint_of_an_earlier_level_becomes_the_older_of_two() -> None:
-    assert kept(running(saved("w", ONE), LEVEL_4, saved("w", TWO))) == [TWO, ONE]
+    assert kept(
+        running(
+            saved("w", ONE),
+            RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL),
+            saved("w", TWO),
+            level=CHECKPOINT_REPLICATION - 1,
+        )
+    ) == [TWO, ONE]
 
 
 def test_the_older_checkpoint_is_assigned_when_the_newer_one_was_removed() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), ForgetArtifact(TWO, "a test"))
+    cluster = running(saved("w", ONE), saved("w", TWO), ForgetArtifact(TWO, "a test"))
     (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert assignment.checkpoint is not None
     assert assignment.checkpoint.digest == ONE
 
 
 def test_a_known_checkpoint_is_not_saved_again_and_never_shared_between_items() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), add_work("v"), assign_work("v", "b"))
+    cluster = running(saved("w", ONE), saved("w", TWO), add_work("v"), assign_work("v", "b"))
     assert cluster.apply_steps(saved("w", ONE)) is False
     assert kept(cluster) == [TWO, ONE]
     cluster.assert_refused(saved("v", ONE), Code.CONFLICT)
 
 
 def test_a_job_whose_lease_lapsed_can_neither_save_nor_report() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE))
+    cluster = running(saved("w", ONE))
     job = cluster.job("w")
     cluster.advance_time(job.lease_ms + 2_000, beating=["b"])
     cluster.assert_refused(SaveCheckpoint(job.job, job.fence, TWO, 5), Code.STALE_FENCE)
@@ -235,7 +247,7 @@ def test_a_job_whose_lease_lapsed_can_neither_save_nor_report() -> None:
 
 
 def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), RegisterArtifact(TWO, 5, "checkpoint", "", "a"))
+    cluster = running(saved("w", ONE), RegisterArtifact(TWO, 5, "checkpoint", "", "a"))
     state = cluster.state
     assert [checkpoints.is_deletable_checkpoint(state, state.artifacts[digest]) for digest in (ONE, TWO)] == [
         True,
@@ -248,7 +260,7 @@ def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
 
 
 def test_problems_become_events_and_a_loss_is_the_reason_of_the_item() -> None:
-    cluster = running(LEVEL_4, ReportCheckpointProblem("w.1", 1, False, "too large"))
+    cluster = running(ReportCheckpointProblem("w.1", 1, False, "too large"))
     assert (cluster.events("CheckpointNotSaved"), cluster.state.work["w"].reason) == (["w"], "")
     cluster.apply_steps(ReportCheckpointProblem("w.1", 1, True, "gone"))
     assert (cluster.events("CheckpointLost"), cluster.state.work["w"].reason) == (["w"], "gone")
@@ -259,9 +271,7 @@ def test_problems_become_events_and_a_loss_is_the_reason_of_the_item() -> None:
 
 
 def joined(name: str, role: str, *labels: str, address: str = "") -> JoinPeer:
-    return JoinPeer(
-        name, 1, "boot", role, address or f"http://{name}:1", build_peer_facts(labels=labels, feature_level=4)
-    )
+    return JoinPeer(name, 1, "boot", role, address or f"http://{name}:1", build_peer_facts(labels=labels))
 
 
 def targets(cluster: StateMachineCluster) -> list[str]:
@@ -272,7 +282,7 @@ def targets(cluster: StateMachineCluster) -> list[str]:
 def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(origin: str) -> None:
     own, host = joined("own", "voter", "storage"), joined("host", "ssh", address="http://own:1")
     others = joined("voter", "voter"), joined("storage", "follower", "storage"), joined("worker", "follower")
-    cluster = given(LEVEL_4, own, host, *others, add_work("w"), assign_work("w", origin), start_job("w"), saved("w"))
+    cluster = given(own, host, *others, add_work("w"), assign_work("w", origin), start_job("w"), saved("w"))
     cluster.apply_steps(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
     assert targets(cluster) == ["storage", "voter"]
     cluster.apply_steps(DrainPeer("storage", True, "a test"))
@@ -282,7 +292,7 @@ def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(or
 
 
 def test_nothing_is_uploaded_that_is_deleted_or_of_which_no_copy_is_wanted() -> None:
-    cluster = running(LEVEL_4, joined("voter", "voter"))
+    cluster = running(joined("voter", "voter"))
     assert targets(cluster) == []
     cluster.apply_steps(saved("w"))
     assert targets(cluster) == ["voter"]

@@ -114,7 +114,7 @@ def test_a_long_queue_of_one_config_does_not_starve_the_workers_of_another():
 
 
 def test_items_with_open_dependencies_are_passed_over():
-    cluster = given(add_work("second", depends_on=("first",), priority=90), add_work("first"))
+    cluster = given(add_work("first"), add_work("second", depends_on=("first",), priority=90))
     assert claims(cluster, "c1") == ["first"]
     cluster.apply_steps(complete_job("first"))
     assert claims(cluster, "c2") == ["second"]

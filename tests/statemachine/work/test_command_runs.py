@@ -8,11 +8,10 @@ import pytest
 
 from statemachine import queries
 from statemachine.alarms.current import active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RetryWork, RunCommand
 from statemachine.errors import Code
-from statemachine.feature_levels import COMMAND_RUNS, OPTIONAL_RESULTS
+from statemachine.feature_levels import OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
@@ -45,7 +44,7 @@ def run_command(work: str = "r", **fields: Any) -> RunCommand:
 
 
 def given_nodes() -> StateMachineCluster:
-    return given(RaiseFeatureLevel(COMMAND_RUNS), *(join_node(name, feature_level=COMMAND_RUNS) for name in "abc"))
+    return given(*(join_node(name) for name in "abc"))
 
 
 def start_command(cluster: StateMachineCluster, work: str = "r") -> None:
@@ -167,10 +166,10 @@ def test_short_jobs_do_not_make_a_long_command_look_hung():
     assert not hung_jobs.explain_if_hung(cluster.state, cluster.job("r"))
 
 
-def is_optional(spec: AddWork, level: int = OPTIONAL_RESULTS, **template: Any) -> bool:
+def is_optional(spec: AddWork, level: int = SUPPORTED_FEATURE_LEVEL, **template: Any) -> bool:
     stage = Stage(template=TEMPLATE)
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), steps=(Step("export", stage),))
-    cluster = given(RaiseFeatureLevel(level), define_template(**template), change_setting("config/go", config))
+    cluster = given(define_template(**template), change_setting("config/go", config), level=level)
     return is_result_optional(cluster.state, Work(spec, WorkStatus.PENDING, 1, 0, 0))
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from statemachine.accounting.pause_limits import CENT, has_trained_last_generation, measure_use
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import (
     ChangeConfig,
     LimitKind,
@@ -39,7 +39,7 @@ PRICE = change_setting("machine/a", Machine(cents=4 * 3_600))
 
 
 def start_cluster(*steps) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(5), join_node("a"), define_game_config(), *steps)
+    return given(join_node("a"), define_game_config(), *steps)
 
 
 def set_limit(kind: LimitKind, amount: int) -> ChangeConfig:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, Needs, PeerFacts
 from statemachine.work.eligibility import find_placement_obstacle
@@ -27,7 +26,6 @@ SELFPLAY = Needs(cpu_slots=8, gpus=1, vram_bytes=4 * GIB)
 def test_a_job_needs_free_cores_beside_selfplay_on_a_gpu(cores, work_type, needs, obstacle_code):
     facts = PeerFacts(cpu_cores=cores, cpu_slots=cores, gpus=(Gpu("gpu0", "H100", 80 * GIB),))
     state = given(
-        RaiseFeatureLevel(5),
         define_template(),
         JoinPeer("a", 1, "boot", "follower", "http://a:8770", facts),
         add_work("play", needs=SELFPLAY),

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from statemachine.commands import Command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork2, CancelWork, RetryWork
 from statemachine.errors import Code
+from statemachine.feature_levels import STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Input, Take
@@ -34,9 +34,9 @@ from tests.support.state_machine import (
 KEPT_MS = 60_000
 
 
-def at_level(level: int, *steps: Any) -> StateMachineCluster:
-    cluster = StateMachineCluster()
-    cluster.apply_steps(RaiseFeatureLevel(level), change_setting("retention", Retention(work_ms=KEPT_MS)), *steps)
+def build_cluster(*steps: Any, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    cluster = StateMachineCluster(level=level)
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=KEPT_MS)), *steps)
     return cluster
 
 
@@ -52,7 +52,7 @@ ONCE = add_claimable_work("first", max_attempts=1)
 
 
 def test_an_item_may_depend_only_on_what_exists():
-    cluster = at_level(3, add_claimable_work("first"))
+    cluster = build_cluster(add_claimable_work("first"))
     cluster.assert_refused(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'")
     takes = (Take("games", "frist"),)
     cluster.assert_refused(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "'frist'")
@@ -69,7 +69,7 @@ def test_an_item_may_depend_only_on_what_exists():
 )
 def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...], words: tuple[str, ...]):
     first = replace(ONCE, ttl_ms=4_000)
-    cluster = at_level(3, first, waits("second", "first"), waits("third", "second"), *ending)
+    cluster = build_cluster(first, waits("second", "first"), waits("third", "second"), *ending)
     for name in ("second", "third"):
         row = cluster.state.work[name]
         assert row.status == "cancelled"
@@ -85,7 +85,7 @@ def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...
 def test_a_long_chain_ends_in_one_step():
     count = 3_000
     links = (waits(f"w{n}", f"w{n - 1}", work_type=f"t{n % 9}") for n in range(1, count))
-    cluster = at_level(3, add_claimable_work("w0"))
+    cluster = build_cluster(add_claimable_work("w0"))
     cluster.apply(*links)
     cluster.apply_steps(CancelWork("w0"))
     assert cluster.state.index.work_by_status[WorkStatus.CANCELLED] == count
@@ -93,7 +93,10 @@ def test_a_long_chain_ends_in_one_step():
 
 def test_a_missing_file_cancels_an_item_and_its_dependents():
     takes = (Take("model", "first", "model"),)
-    cluster = at_level(3, add_claimable_work("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
+    cluster = build_cluster(
+        add_claimable_work("first"),
+        AddWork2("x", "export", depends_on=("first",), takes=takes),
+    )
     cluster.apply_steps(
         waits("y", "x", "first"), claim_work("c"), complete_job("first", outputs=(games_file("g", 10),))
     )
@@ -103,7 +106,7 @@ def test_a_missing_file_cancels_an_item_and_its_dependents():
 
 @pytest.mark.parametrize("twin", [False, True])
 def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(twin: bool):
-    cluster = at_level(3, add_claimable_work("first", "play"), waits("second", "first", max_attempts=1))
+    cluster = build_cluster(add_claimable_work("first", "play"), waits("second", "first", max_attempts=1))
     cluster.apply_steps(claim_work("c"), complete_job("first", outputs=(games_file("g", 10),)))
     cluster = cluster.copy_via_snapshot() if twin else cluster
     cluster.advance_time(3 * KEPT_MS)
@@ -121,7 +124,9 @@ def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(
 
 
 def test_released_levels_leave_such_items_waiting():
-    cluster = at_level(2, ONCE, waits("second", "first"), waits("third", "nobody"), *fails("first"))
+    cluster = build_cluster(
+        ONCE, waits("second", "first"), waits("third", "nobody"), *fails("first"), level=STRICT_DEPENDENCIES - 1
+    )
     cluster.advance_time(2 * KEPT_MS)
     assert {name: cluster.status(name) for name in cluster.state.work} == {"second": "pending", "third": "pending"}
 
@@ -145,7 +150,7 @@ steps = st.one_of(
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(steps, max_size=40))
 def test_whatever_happens_every_item_that_waits_can_still_run(history: list[Any]):
-    cluster = at_level(3)
+    cluster = build_cluster()
 
     def end(name: str, how: Callable[[str], Any]) -> None:
         if name in cluster.state.work and cluster.state.work[name].status in LIVE_WORK:

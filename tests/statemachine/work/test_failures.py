@@ -9,13 +9,12 @@ from statemachine.alarms.current import active_alarms
 from statemachine.alarms.error_lines import MAX_ERROR_CHARS, summarize_error
 from statemachine.alarms.failed_work import MAX_LISTED_STAGES
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.work import CancelWork, DismissFailures, RetryWork
 from statemachine.errors import Code
-from statemachine.feature_levels import CLEARED_FAILURES
+from statemachine.feature_levels import CLEARED_FAILURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import Stage, Step
 from statemachine.types import Evidence, Format
 from tests.statemachine.invariants import check_indexes
@@ -49,10 +48,8 @@ Traceback (most recent call last):
 KeyError: 'lr'"""
 
 
-def build_cluster(level: int = CLEARED_FAILURES) -> StateMachineCluster:
-    return given(
-        RaiseFeatureLevel(level), define_template(), define_template("other"), define_game_config(), join_node("a")
-    )
+def build_cluster(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(define_template(), define_template("other"), define_game_config(), join_node("a"), level=level)
 
 
 def fail(cluster: StateMachineCluster, name: str, work_type: str = "selfplay", config: str = CONFIG, **more) -> None:
@@ -74,14 +71,14 @@ def add_champion(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(*produce_models(add_work("first", "initial", template="other"), "m"), promotion)
 
 
-@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1, CLEARED_FAILURES])
+@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_the_alert_names_the_config_the_stage_the_exception_and_the_next_commands(level):
     cluster = build_cluster(level)
     fail(cluster, "w", "training")
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.config, alarm.work_type, alarm.work) == (CONFIG, "training", "w")
     assert mentions(alarm.sentence, CONFIG, "training", "KeyError: 'lr' (net/train.py:41)", "logs w", "jobs rerun w")
-    assert ("jobs dismiss w" in alarm.sentence) == (level == CLEARED_FAILURES)
+    assert ("jobs dismiss w" in alarm.sentence) == (level >= CLEARED_FAILURES)
     assert "KeyError" not in alarm.headline, "the webhook must not receive a program's output"
 
 
@@ -107,7 +104,7 @@ def test_an_item_of_an_external_worker_is_not_offered_for_a_rerun():
     assert "rerun" not in alarm.sentence
 
 
-@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1, CLEARED_FAILURES])
+@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_success_clears_only_its_own_stage(level):
     cluster = build_cluster(level)
     for name, work_type, config in (("s", "selfplay", CONFIG), ("t", "training", CONFIG), ("o", "selfplay", "go")):

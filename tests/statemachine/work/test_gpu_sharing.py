@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
+from statemachine.feature_levels import GPU_SHARING_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Limits
 from statemachine.types import Beat, Gpu, GpuSharing, Needs, PeerFacts
 from tests.support.state_machine import (
@@ -25,10 +25,10 @@ WHOLE_GPU = Needs(gpus=1)
 SHARED_GPU = Needs(gpus=1, vram_bytes=4 * GIB)
 
 
-def build_cluster(foreign_gib: int, sharing: GpuSharing, level: int = 5) -> StateMachineCluster:
+def build_cluster(foreign_gib: int, sharing: GpuSharing, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     facts = PeerFacts(gpus=(Gpu("gpu0", "card", 24 * GIB, foreign_bytes=foreign_gib * GIB),))
     report = RecordHeartbeats((Beat("a", 1, facts, gpu_sharing={"gpu0": sharing}),))
-    return given(RaiseFeatureLevel(level), define_template(), join_node("a"), report)
+    return given(define_template(), join_node("a"), report, level=level)
 
 
 @pytest.mark.parametrize(
@@ -75,5 +75,5 @@ def test_a_program_outside_the_cluster_blocks_even_shared_use_of_a_gpu_in_exclus
 
 
 def test_a_desktop_prevents_exclusive_use_at_an_earlier_feature_level() -> None:
-    cluster = build_cluster(2, GpuSharing(2 * GIB), level=4).when(add_work("w", needs=WHOLE_GPU))
+    cluster = build_cluster(2, GpuSharing(2 * GIB), level=GPU_SHARING_REPORTS - 1).when(add_work("w", needs=WHOLE_GPU))
     cluster.assert_placement_refused(assign_work("w", "a", ("gpu0",)), "gpu")

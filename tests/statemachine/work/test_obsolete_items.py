@@ -6,7 +6,6 @@ import pytest
 
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.models import PromoteModel
@@ -14,6 +13,7 @@ from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.work import AddWork2, AddWork3, CancelWork, RetryWork
 from statemachine.errors import Code
+from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.types import Evidence, Format, Input, Output, Take
 from statemachine.work.chains import NEXT_ITEM
@@ -49,12 +49,10 @@ POPULATION = StartPopulation(
 )
 
 
-def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
+def cluster_with(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     champion = *train_candidate("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     templates = define_template(), define_template("stateful", state=True)
-    return given(
-        RaiseFeatureLevel(level), *templates, define_game_config(), *map(join_gang_node, "ab"), *champion, *steps
-    )
+    return given(*templates, define_game_config(), *map(join_gang_node, "ab"), *champion, *steps, level=level)
 
 
 def cancelled(*steps: Step) -> tuple[Step, ...]:
@@ -111,7 +109,7 @@ OBSOLETE: dict[str, tuple[tuple[Step, ...], tuple[Step, ...], str]] = {
 def test_the_retry_of_an_obsolete_item_is_refused_from_level_5(case: str) -> None:
     setup, change, named_value = OBSOLETE[case]
     assert cluster_with(*setup).apply_steps(RetryWork("w")) == "pending"
-    assert cluster_with(*setup, *change, level=4).apply_steps(RetryWork("w")) == "pending"
+    assert cluster_with(*setup, *change, level=OBSOLETE_ITEM_CHECKS - 1).apply_steps(RetryWork("w")) == "pending"
     cluster = cluster_with(*setup, *change)
     cluster.assert_refused(RetryWork("w"), Code.CONFLICT, named_value)
     cluster.copy_via_snapshot().assert_refused(RetryWork("w"), Code.CONFLICT, named_value)
@@ -135,7 +133,9 @@ def test_an_item_that_was_added_after_its_branch_had_ended_can_be_retried() -> N
     assert cluster.apply_steps(*cancelled(add_work("w", config=BRANCH)), RetryWork("w")) == "pending"
 
 
-@pytest.mark.parametrize(("level", "status"), [(4, "pending"), (5, "failed")])
+@pytest.mark.parametrize(
+    ("level", "status"), [(OBSOLETE_ITEM_CHECKS - 1, "pending"), (SUPPORTED_FEATURE_LEVEL, "failed")]
+)
 def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, status: str) -> None:
     cluster = cluster_with(add_work("w", inputs=READS_FILE, unique="slot"), assign_work("w", "a"), level=level)
     assert cluster.apply_steps(fail_job("w", "infrastructure")) == status

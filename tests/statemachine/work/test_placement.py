@@ -9,6 +9,7 @@ from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.work import PlaceWork
 from statemachine.errors import Code
+from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Limits
 from statemachine.settings.templates import Template
@@ -152,10 +153,14 @@ def test_at_most_one_training_of_a_config_runs_at_a_time():
     cluster.apply_steps(start_job("t1"), fail_job("t1"), assign_work("t2", "a"))
 
 
-def test_an_item_waits_for_the_items_it_depends_on():
-    cluster = given(join_node("a"), add_work("w2", depends_on=("w1",)))
+def test_before_strict_dependencies_an_item_waits_for_a_missing_dependency():
+    cluster = given(join_node("a"), add_work("w2", depends_on=("w1",)), level=STRICT_DEPENDENCIES - 1)
     cluster.assert_placement_refused(assign_work("w2", "a"), "dependency_missing", "'w1'")
-    cluster.apply_steps(add_work("w1"))
+    cluster.apply_steps(add_work("w1"), claim_work("c1"), complete_job("w1"), assign_work("w2", "a"))
+
+
+def test_an_item_waits_for_the_items_it_depends_on():
+    cluster = given(join_node("a"), add_work("w1"), add_work("w2", depends_on=("w1",)))
     cluster.assert_placement_refused(assign_work("w2", "a"), "dependency", "'w1'", "pending")
     cluster.apply_steps(claim_work("c1"), complete_job("w1"), assign_work("w2", "a"))
 

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from statemachine import queries
 from statemachine.artifacts import replication
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact, ReleaseHolder
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.errors import Code
+from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.settings import Artifacts
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -40,7 +40,7 @@ PROGRAM = Template(("play",), project="othello")
 
 
 def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_files_name_it():
-    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
+    cluster = given(join_node("a", slots=2), change_setting("project/othello", BOTH))
     cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
     cluster.apply_steps(
         change_setting("project/othello", replace(BOTH, selected=NEW.digest)), add_work("w2"), assign_work("w2", "a")
@@ -55,7 +55,7 @@ def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_f
 
 
 def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
-    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
+    cluster = given(join_node("a", slots=2), change_setting("project/othello", BOTH))
     cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"))
     cluster.apply_steps(
         RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),))
@@ -68,9 +68,7 @@ def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
 
 @pytest.mark.parametrize("template", [Template(("play",)), PROGRAM])
 def test_a_job_without_a_known_project_has_no_version(template):
-    cluster = given(
-        RaiseFeatureLevel(3), join_node("a"), change_setting(f"template/{TEMPLATE}", template), add_work("w1")
-    )
+    cluster = given(join_node("a"), change_setting(f"template/{TEMPLATE}", template), add_work("w1"))
     cluster.apply_steps(assign_work("w1", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.job.version is UNSET
@@ -90,7 +88,7 @@ def test_inconsistent_versions_are_rejected(name, value, why):
 
 
 def test_versions_wait_for_their_feature_level():
-    cluster = given(RaiseFeatureLevel(2))
+    cluster = given(level=CODE_VERSIONS - 1)
     for one in (change_setting("project/othello", BOTH), change_setting("template/play", PROGRAM)):
         cluster.assert_refused(one, Code.INVALID)
 
@@ -116,7 +114,7 @@ def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
 
 
 def test_versions_of_jobs_that_are_not_over_are_used():
-    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
+    cluster = given(join_node("a", slots=2), change_setting("project/othello", BOTH))
     cluster.apply_steps(add_work("w0"), assign_work("w0", "a"))
     assert versions_in_use(cluster.state) == set()
     cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
@@ -126,7 +124,7 @@ def test_versions_of_jobs_that_are_not_over_are_used():
 
 
 def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
-    cluster = given(RaiseFeatureLevel(3), *(join_node(name, labels=("storage",)) for name in "abc"))
+    cluster = given(*(join_node(name, labels=("storage",)) for name in "abc"))
     cluster.apply_steps(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), change_setting("project/othello", BOTH))
     cluster.assert_refused(ForgetArtifact(OLD.digest), Code.CONFLICT, OLD.digest, "project")
     assert len(replication.plan_copies(cluster.state).copies) == 1

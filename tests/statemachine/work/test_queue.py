@@ -36,7 +36,7 @@ def test_a_queued_item_is_pending_and_ready():
     assert (work.work, work.status, work.seq, work.attempts) == ("w1", "pending", 1, 0)
     assert (work.created_at_ms, work.ready_at_ms, work.expires_at_ms) == (1_000, 1_000, 6_000)
     assert cluster.last.value == {"work": "w1", "status": "pending"}
-    assert cluster.events() == ["WorkQueued"]
+    assert cluster.events() == ["FeatureLevelRaised", "WorkQueued"]
 
 
 def test_the_same_item_again_is_answered_and_not_queued_twice():

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import RetryWork
+from statemachine.feature_levels import SHARED_MEMORY_FAILURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu
 from statemachine.work.shared_memory import SHARED_MEMORY, find_nodes_short_of_shared_memory
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
@@ -24,8 +24,8 @@ from tests.support.state_machine import (
 )
 
 
-def create_cluster(*nodes: str, level: int = 5) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), *map(join_node, nodes), add_work("w", max_attempts=1))
+def create_cluster(*nodes: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(*map(join_node, nodes), add_work("w", max_attempts=1), level=level)
 
 
 def fail_on(cluster: StateMachineCluster, node: str) -> tuple[str, int]:
@@ -69,13 +69,13 @@ def test_item_waits_only_for_a_node_that_will_probably_return(condition: str, st
 
 
 def test_failure_consumes_an_attempt_below_level_5() -> None:
-    cluster = create_cluster("a", "b", level=4)
+    cluster = create_cluster("a", "b", level=SHARED_MEMORY_FAILURES - 1)
     assert (fail_on(cluster, "a"), find_short_nodes(cluster)) == (("failed", 1), set())
 
 
 @pytest.mark.parametrize(("nodes", "status"), [("ab", "failed"), ("abc", "pending")])
 def test_gang_blames_the_member_without_shared_memory(nodes: str, status: str) -> None:
-    cluster = given(RaiseFeatureLevel(5), *map(join_gang_node, nodes), add_gang_work("w"), assign_gang("w", "a", "b"))
+    cluster = given(*map(join_gang_node, nodes), add_gang_work("w"), assign_gang("w", "a", "b"))
     first, second = start_gang(cluster, "w")
     cluster.apply_steps(
         FailJob(first.job, first.fence, "user", "Connection closed by peer", 1),
@@ -102,7 +102,7 @@ def test_gang_waits_only_for_a_node_that_can_join_it(network: str, gpu_models: t
         return replace(command, facts=replace(command.facts, gpus=gpus))
 
     nodes = [join_with_gpus(name, "east", ("L4",)) for name in "ab"] + [join_with_gpus("c", network, gpu_models)]
-    cluster = given(RaiseFeatureLevel(5), *nodes, add_gang_work("w", gpus=1))
+    cluster = given(*nodes, add_gang_work("w", gpus=1))
     cluster.apply_steps(PlaceGang("w", tuple(MemberPlacement(name, 1, (f"{name}-L4",)) for name in "ab")))
     first, second = start_gang(cluster, "w")
     cluster.apply_steps(

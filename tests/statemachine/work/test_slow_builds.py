@@ -2,9 +2,9 @@
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.peers import RecordHeartbeats
+from statemachine.feature_levels import REWORDED_TEXTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
@@ -22,9 +22,9 @@ from tests.support.state_machine import (
 VERSION = ProjectVersion("b" * 64)
 
 
-def building(level: int = 3) -> StateMachineCluster:
+def building(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Return a cluster whose job for w1 is starting on a node that has not built its version."""
-    cluster = given(RaiseFeatureLevel(level), join_node("a"))
+    cluster = given(join_node("a"), level=level)
     cluster.apply_steps(change_setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
     cluster.apply_steps(
         change_setting(f"template/{TEMPLATE}", Template(("play",), project="othello")),
@@ -42,11 +42,11 @@ def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
     assert describe_build_job_waits_for(cluster.state, cluster.job("w1")) == ""
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [REWORDED_TEXTS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_the_start_timeout_names_the_build_from_level_4(level):
     cluster = building(level)
     for _ in range(1_000):
         if cluster.advance_time(5_000, beating=["a"]).job("w1").reason:
             break
     assert cluster.job("w1").reason
-    assert (VERSION.title in cluster.job("w1").reason) == (level == 4)
+    assert (VERSION.title in cluster.job("w1").reason) == (level >= REWORDED_TEXTS)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.settings.codec import decode_setting_json, encode
@@ -81,7 +80,7 @@ def test_a_retried_item_gets_what_was_made_meanwhile():
 
 def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order():
     queued = (add_claimable_work("play"), EXPORT, replace(EXPORT, work="second"))
-    cluster = given(RaiseFeatureLevel(3), *queued, CancelWork("export"), RetryWork("export"))
+    cluster = given(*queued, CancelWork("export"), RetryWork("export"))
     twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
         replica.apply_steps(*done("play"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from statemachine import queries
 from statemachine.commands.artifacts import AddGames, DropHolder, ForgetArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.work import AddWork3, CancelWork
 from statemachine.errors import Code
@@ -28,7 +27,7 @@ INIT = Input("init", digest_of("init"))
 
 
 def with_files(count: int) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(4), join_node("a"), join_node("b"), define_template())
+    cluster = given(join_node("a"), join_node("b"), define_template())
     cluster.apply(*(AddGames(digest_of(f"g{n}"), n, CONFIG, "ab"[n % 2], 1, "old.db") for n in range(count)))
     return cluster
 
