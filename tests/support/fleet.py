@@ -77,7 +77,7 @@ class Fleet:
         if profile is not None:
             self.apply_encoded(settings_profiles.encode_profile_commands(profile, level))
         for n in range(peers):
-            self.join(f"node-{n}", PeerFacts(cpu_slots=slots))
+            self.join(f"node-{n}", PeerFacts(cpu_slots=slots, feature_level=SUPPORTED_FEATURE_LEVEL))
 
     @property
     def state(self) -> State:

@@ -25,7 +25,6 @@ from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, ProviderFailed, ProviderInstance
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.supervise import TaskReport
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork, PlaceWork
@@ -202,7 +201,6 @@ class Site:
         self.cloud.on_create = self._check_need
         self.leader = "a"
         self.log.commit_commands(
-            RaiseFeatureLevel(3),
             change_setting("timing", TIMING),
             change_setting("autoscaling", self.policy),
             define_template(),

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.peers import LeavePeer
-from statemachine.feature_levels import BLOCKED_PILOTS
+from statemachine.feature_levels import BLOCKED_PILOTS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.autoscaler.test_pilots import POLL_MS, PilotSite
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, said
 from tests.support.state_machine import change_setting
@@ -29,7 +29,7 @@ def read_alerts(site: PilotSite) -> dict[str, str]:
 
 
 async def test_a_failed_pilot_is_replaced_and_a_second_failure_raises_an_alert():
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     first = await site.submit()
     block(site, first)
     await site.wait(3)
@@ -48,7 +48,7 @@ async def test_a_failed_pilot_is_replaced_and_a_second_failure_raises_an_alert()
 
 
 async def test_a_pilot_that_fails_after_a_requeue_is_replaced():
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     name = await site.run_job()
     site.up.remove(name)
     site.replica.commit_commands(LeavePeer(name, 1))
@@ -59,7 +59,7 @@ async def test_a_pilot_that_fails_after_a_requeue_is_replaced():
 
 
 async def test_a_held_pilot_is_reported_until_it_is_released_and_is_not_replaced():
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     name = await site.submit()
     block(site, name, "held", "JobHeldAdmin")
     await site.wait(8)
@@ -74,7 +74,7 @@ async def test_a_held_pilot_is_reported_until_it_is_released_and_is_not_replaced
 
 @pytest.mark.parametrize("case", ["disabled", "cancelled", "unneeded"])
 async def test_the_alert_ends_when_the_hold_is_no_longer_known_to_matter(case):
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     name = await site.submit()
     block(site, name, "held", "JobHeldUser")
     await site.wait(11)
@@ -91,7 +91,7 @@ async def test_the_alert_ends_when_the_hold_is_no_longer_known_to_matter(case):
 
 @pytest.mark.parametrize("interruption", [("", "Priority"), ("held", "JobHeldUser"), ("failed", "BadConstraints")])
 async def test_a_reason_must_last_for_the_whole_grace_period(interruption):
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     name = await site.submit()
     for _ in range(2):
         block(site, name)
@@ -103,7 +103,7 @@ async def test_a_reason_must_last_for_the_whole_grace_period(interruption):
 
 @pytest.mark.parametrize("case", ["running", "alive", "running twin", "waiting twin", "dry run", "earlier level"])
 async def test_a_pilot_that_is_not_known_to_have_failed_is_kept(case):
-    site = PilotSite(level=BLOCKED_PILOTS - (case == "earlier level"))
+    site = PilotSite(level=BLOCKED_PILOTS - 1 if case == "earlier level" else SUPPORTED_FEATURE_LEVEL)
     name = await site.submit()
     block(site, name)
     await site.wait(2)
@@ -121,7 +121,7 @@ async def test_a_pilot_that_is_not_known_to_have_failed_is_kept(case):
 
 
 async def test_a_pilot_is_not_cancelled_without_a_current_listing():
-    site = PilotSite(level=BLOCKED_PILOTS)
+    site = PilotSite()
     name = await site.submit()
     block(site, name)
     await site.poll(each_ms=POLL_MS)

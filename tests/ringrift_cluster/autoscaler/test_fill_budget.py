@@ -13,7 +13,7 @@ from ringrift_cluster.autoscaler.costs import HOUR_MS
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.artifacts import AddHolder
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.settings import Autoscaling, Controller, Rental, Rentals
 from statemachine.settings.game_configs import Selfplay, Stage
@@ -41,10 +41,9 @@ FILL = Autoscaling(enabled=True, fill_budget=True, budget_cents=1_000, day_budge
 def pipeline(needs: Needs | None = None, *, has_model: bool = True, **selfplay: Any) -> StateMachineCluster:
     """Build a cluster with one node of four slots and one config."""
     cluster = given(
-        RaiseFeatureLevel(4),
         define_template(needs=needs or Needs()),
         define_game_config(),
-        join_node("a", feature_level=4),
+        join_node("a"),
     )
     config = replace(cluster.state.configs()[CONFIG], selfplay=Selfplay(Stage(template=TEMPLATE), **selfplay))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config), change_setting("autoscaling", FILL))
@@ -89,7 +88,7 @@ def test_scaling_stops_before_selfplay_is_ahead_of_training(games, launched):
     [
         ([PauseCluster(True)], "paused"),
         ([change_setting("controller/population", Controller(enabled=False))], "controller/population"),
-        ([rented("idle"), join_node("idle", feature_level=4)], "idle"),
+        ([rented("idle"), join_node("idle")], "idle"),
     ],
 )
 def test_scaling_stops_while_selfplay_does_not_run(steps, named):
@@ -106,7 +105,7 @@ def test_nothing_is_launched_without_a_model_or_without_selfplay():
 
 def test_new_machines_get_selfplay_and_scaling_continues():
     cluster = pipeline()
-    cluster.apply_steps(rented("r", since_ms=0), join_node("r", slots=16, feature_level=4))
+    cluster.apply_steps(rented("r", since_ms=0), join_node("r", slots=16))
     cluster.apply_steps(*queue_selfplay(cluster.state))
     cluster.apply_steps(*place_work(cluster.state))
     assert len(cluster.state.index.live_jobs_of("r")) == 16

@@ -29,7 +29,7 @@ from ringrift_cluster.autoscaler.instances import (
 )
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
@@ -113,9 +113,7 @@ def test_a_machine_that_its_provider_renames_is_known_by_its_id():
 
 @hypothesis.given(strategies.lists(strategies.integers(1, 200), min_size=1, max_size=6), strategies.integers(1, 9_999))
 def test_cost_is_independent_of_polling_frequency(minutes, cents):
-    cluster = given(
-        RaiseFeatureLevel(3), change_setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000)))
-    )
+    cluster = given(change_setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000))))
     rentals, state = Rentals(), cluster.state
     for count in minutes:
         rentals = update_rentals(
@@ -131,9 +129,7 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
 
 
 def test_a_price_that_rises_counts_from_then_on():
-    cluster = given(
-        RaiseFeatureLevel(3), change_setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000)))
-    )
+    cluster = given(change_setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000))))
     rentals = update_rentals(
         Rentals(), cluster.state, Autoscaling(), "c", ProviderMachineListing({"r": 1}, (), {"small": 10})
     )
@@ -154,7 +150,6 @@ def holding(kind: str = "model") -> StateMachineCluster:
     """Return a cluster whose drained machine `r` was just marked for termination and has the only copy of a file."""
     rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
     return given(
-        RaiseFeatureLevel(4),
         join_node("r"),
         join_node("other"),
         change_setting("machine/r", ENDING),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.policy import InMemoryScalingState, ScalingDecision, decide_scaling
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
@@ -37,7 +37,7 @@ PROVEN = Rentals(failures={"cpu": 0, "big": 0, "gpu": 0})
 
 def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> StateMachineCluster:
     work = (add_work(f"w{n}", template="run", needs=needs) for n in range(items))
-    return given(RaiseFeatureLevel(2), define_template(), *(join_node(f"n{n}") for n in range(nodes)), *work, *more)
+    return given(define_template(), *(join_node(f"n{n}") for n in range(nodes)), *work, *more)
 
 
 def rented(name: str = "r", **fields: Any) -> Any:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.fleet import inventory
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.autoscaler.rented_site import Behavior, RentedSite
@@ -32,7 +33,10 @@ def restore(site: Site) -> None:
     site.scaler = site.another()
 
 
-@pytest.mark.parametrize(("level", "in_backup"), [(5, False), (5, True), (4, True)])
+@pytest.mark.parametrize(
+    ("level", "in_backup"),
+    [(SUPPORTED_FEATURE_LEVEL, False), (SUPPORTED_FEATURE_LEVEL, True), (EARLIER_CLUSTER_IDS - 1, True)],
+)
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_backup, is_silent):
     site = RentedSite(Behavior(), level, failed_checks=0, idle_ms=5 * MINUTE_MS)
@@ -58,7 +62,7 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
 
 
 async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_earlier_id():
-    site = RentedSite(Behavior(), 4, failed_checks=0, idle_ms=MINUTE_MS)
+    site = RentedSite(Behavior(), level=EARLIER_CLUSTER_IDS - 1, failed_checks=0, idle_ms=MINUTE_MS)
     set_cluster_id(site, EARLIER_ID)
     site.add_items()
     await site.wait(20)

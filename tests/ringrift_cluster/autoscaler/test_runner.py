@@ -20,9 +20,9 @@ from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.supervise import TaskReport
 from statemachine.alarms.current import active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
@@ -78,13 +78,11 @@ class Cloud:
 class Site:
     """A one-node cluster with 20 pending items, a cloud and an autoscaler."""
 
-    def __init__(self, level: int = 3, **policy: Any) -> None:
-        self.replica, self.cloud, self.report = MemoryReplica(), Cloud(), TaskReport("scaling")
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, **policy: Any) -> None:
+        self.replica, self.cloud, self.report = MemoryReplica(level=level), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
         work = (add_work(f"w{n}", template="run") for n in range(20))
-        self.replica.commit_commands(
-            RaiseFeatureLevel(level), change_setting("autoscaling", wanted), define_template(), join_node("n"), *work
-        )
+        self.replica.commit_commands(change_setting("autoscaling", wanted), define_template(), join_node("n"), *work)
         #: Nodes that send heartbeats.
         self.up = {"n"}
         self.scaler = self.another()
@@ -298,7 +296,7 @@ async def test_a_machine_that_takes_longer_than_the_idle_time_is_waited_for():
     assert len(site.machines) == 1
 
 
-@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("level", [RENTAL_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
 async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     site = Site(level, types=("small",))
     await site.poll(times=300, each_ms=MINUTE_MS)
@@ -306,7 +304,7 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     assert (site.cloud.machines, site.machines) == ({}, {})
     assert "small" in site.report.does
     kinds = [alarm.kind for alarm in active_alarms(site.replica.machine.state)]
-    assert ("machines_without_node" in kinds) == (level == 3)
+    assert ("machines_without_node" in kinds) == (level >= RENTAL_RECORDS)
 
 
 @pytest.mark.parametrize("name", ["rented-memory-0badcafe", "rented-0badcafe"])

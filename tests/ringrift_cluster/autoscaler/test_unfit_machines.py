@@ -12,6 +12,7 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import MACHINE_TYPE_RECORDS
 from statemachine.nodes.rentals import reset_machine_type_record
 from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import OPEN_WORK
@@ -224,7 +225,7 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
 
 
 async def test_below_level_5_the_leader_remembers_the_judgement_until_the_setting_changes():
-    site = RentedSite(REAL_L4, level=4)
+    site = RentedSite(REAL_L4, level=MACHINE_TYPE_RECORDS - 1)
     site.add_items(needs=LARGE)
     await site.wait(40)
     assert (len(site.cloud.created), site.cloud.machines, site.state.rentals.types) == (2, {}, {})

@@ -6,6 +6,7 @@ from ringrift_cluster.controllers.training.train import find_unfinished_training
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS, SUPPORTED_FEATURE_LEVEL
 from tests.support.state_machine import (
     CONFIG,
     add_work,
@@ -22,16 +23,18 @@ from tests.support.state_machine import (
 def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
     name = f"training-{CONFIG}-g1-0"
     cluster = given(
-        RaiseFeatureLevel(4),
         define_template(),
         define_game_config(),
         join_node("a"),
         *play_games("old"),
         *play_games("new"),
+        level=OBSOLETE_ITEM_CHECKS - 1,
     )
     cluster.apply_steps(add_work(name, "training", inputs=build_game_inputs("old", "new"), unique=f"training/{CONFIG}"))
     assert queue_training(cluster.state) == []
     cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
+    # Later levels refuse the retry, but an upgraded cluster may still have such an item.
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.apply_steps(*queue_training(cluster.state))
     assert cluster.status(name) == "cancelled"
     assert find_unfinished_training_item(cluster.state, CONFIG) is None

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.plans import EndPlan, StartPlan
+from statemachine.feature_levels import OUTPUT_EXPIRY, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Evidence, Format, Input, Output
@@ -47,10 +47,13 @@ def forgotten(cluster: StateMachineCluster) -> list[str]:
     return [command.digest for command in commands if isinstance(command, ForgetArtifact)]
 
 
-def league(*names: str) -> StateMachineCluster:
+def league(*names: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster in which the models were promoted in order, so the last model is the champion."""
     cluster = given(
-        define_template(), define_game_config(), *(step for name in names for step in train_candidate(name))
+        define_template(),
+        define_game_config(),
+        *(step for name in names for step in train_candidate(name)),
+        level=level,
     )
     for number, name in enumerate(names):
         previous = digest_of(names[number - 1]) if number else ""
@@ -74,8 +77,7 @@ def test_rejected_models_are_forgotten_but_the_latest() -> None:
     cluster = league("m1")
     for number in range(4):
         cluster.apply_steps(*train_candidate(f"r{number}"))
-        cluster.apply_steps(StartGauntlet(f"g{number}", CONFIG, digest_of(f"r{number}"), "random"))
-        cluster.apply_steps(ConcludeGauntlet(f"g{number}", "abandoned", Evidence("gauntlet")))
+        cluster.apply_steps(RefuseModel(CONFIG, digest_of(f"r{number}"), "it loses"))
     assert forgotten(cluster) == []
     cluster.apply_steps(change_setting("retention", Retention(rejected_models=3)))
     assert forgotten(cluster) == [digest_of("r0")]
@@ -86,7 +88,6 @@ def test_rejected_models_are_forgotten_but_the_latest() -> None:
 def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_champion() -> None:
     cluster = league("m1")
     cluster.apply_steps(
-        RaiseFeatureLevel(2),
         change_setting("retention", Retention(rejected_models=0)),
         *train_candidate("c"),
         *train_candidate("m2"),
@@ -100,7 +101,7 @@ def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_cha
 
 def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champion() -> None:
     cluster = given(define_template(), define_game_config(), *train_candidate("c"), *train_candidate("untrained"))
-    cluster.apply_steps(RaiseFeatureLevel(2), change_setting("retention", Retention(rejected_models=0)))
+    cluster.apply_steps(change_setting("retention", Retention(rejected_models=0)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("untrained"), "", Evidence("initial")))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('untrained')}@policy-only"))
     cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
@@ -108,7 +109,7 @@ def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champi
 
 
 def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> None:
-    cluster = given(RaiseFeatureLevel(3), change_setting("retention", Retention(work_ms=60_000)))
+    cluster = given(change_setting("retention", Retention(work_ms=60_000)))
     listed, old, read = (digest_of(name) for name in ("listed", "old", "read"))
     for digest in (listed, old, read):
         cluster.apply_steps(RegisterArtifact(digest, 9, PROJECT, "", "a"))
@@ -120,7 +121,7 @@ def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> No
 
 
 def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None:
-    cluster = given(RaiseFeatureLevel(3), join_node("a"), define_template(), define_game_config())
+    cluster = given(join_node("a"), define_template(), define_game_config())
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
     for number in range(3):
         cluster.apply_steps(*play_games(f"g{number}", 5_000))
@@ -137,12 +138,12 @@ def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None
     cluster.apply_steps(*expire_artifacts(cluster.state))
 
 
-def playing(level: int = 4, **training: int) -> StateMachineCluster:
+def playing(level: int = SUPPORTED_FEATURE_LEVEL, **training: int) -> StateMachineCluster:
     """Build a config with a champion that retains one window of 20 games, and finished work items for 1 minute."""
-    cluster = league("m0")
+    cluster = league("m0", level=level)
     config = cluster.state.configs()[CONFIG]
     config = replace(config, training=replace(config.training, window_games=20, **training))
-    cluster.apply_steps(RaiseFeatureLevel(level), join_node("a"), change_setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(join_node("a"), change_setting(f"config/{CONFIG}", config))
     cluster.apply_steps(change_setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
     return cluster
 
@@ -239,7 +240,7 @@ def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     cluster.apply_steps(*run_work(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [OUTPUT_EXPIRY - 1, SUPPORTED_FEATURE_LEVEL])
 def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(level: int) -> None:
     cluster = playing(level)
     for generation in range(1, 6):
@@ -247,10 +248,12 @@ def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(le
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m1"), digest_of("m0"), Evidence("operator", note="by hand")))
     cluster.apply_steps(KeepModel(digest_of("m2"), keep=True))
     cluster.apply_steps(*(RefuseModel(CONFIG, digest, "it loses") for digest in digests("m2", "m3", "m5")))
-    assert set(forgotten(cluster)) == set(digests("m3", "m5", *(["d3"] if level == 4 else [])))
+    assert set(forgotten(cluster)) == set(digests("m3", "m5", *(["d3"] if level >= OUTPUT_EXPIRY else [])))
     cluster.apply_steps(*expire_artifacts(cluster.state))
     cluster.advance_time(62_000, beating=("a",))
-    assert set(forgotten(cluster)) == (set(digests("d1", "d4", "d5", "log3", "log5")) if level == 4 else set())
+    assert set(forgotten(cluster)) == (
+        set(digests("d1", "d4", "d5", "log3", "log5")) if level >= OUTPUT_EXPIRY else set()
+    )
 
 
 @pytest.mark.parametrize("kind", ["dataset", "report", "heuristic", "checkpoint"])

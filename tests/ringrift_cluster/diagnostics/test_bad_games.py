@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
@@ -34,7 +33,7 @@ LOOP = GameConfig(STAGE, Selfplay(STAGE, ahead_games=20), Training(STAGE, games_
 
 def stuck(stage: str, error: str) -> StateMachineCluster:
     config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
-    cluster = given(RaiseFeatureLevel(4), join_node("a"), define_template(), change_setting(f"config/{CONFIG}", config))
+    cluster = given(join_node("a"), define_template(), change_setting(f"config/{CONFIG}", config))
     cluster.apply_steps(
         *produce_models(add_work("first", "initial"), "m"),
         PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")),

@@ -16,7 +16,7 @@ from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ConfigChange
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
@@ -45,7 +45,7 @@ WORKSTATION = PeerFacts(
 
 def build_cluster(*nodes: PeerFacts, sharing: GpuSharing | None = None) -> StateMachineCluster:
     """Return a cluster with a small voter and these nodes, the first of which is `n0`."""
-    cluster = given(RaiseFeatureLevel(5), define_template(), join_node("voter"), change_setting("limits", Limits()))
+    cluster = given(define_template(), join_node("voter"), change_setting("limits", Limits()))
     for number, facts in enumerate(nodes):
         beat = Beat(f"n{number}", 1, facts, gpu_sharing={"gpu0": sharing} if sharing else {})
         cluster.when(join_node(f"n{number}"), RecordHeartbeats((beat,)))

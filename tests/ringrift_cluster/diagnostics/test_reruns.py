@@ -9,9 +9,8 @@ import pytest
 from executors.agent.interactive.trial import OriginalJob, Trial
 from ringrift_cluster.diagnostics.reruns import build_rerun_spec
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint
-from statemachine.feature_levels import CHECKPOINT_FALLBACK, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import CHECKPOINT_FALLBACK
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
 from tests.support.state_machine import (
     add_claimable_work,
@@ -26,7 +25,7 @@ from tests.support.state_machine import (
 
 
 def test_the_member_that_failed_a_gang_is_rerun_as_a_single_node(tmp_path):
-    cluster = given(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), join_gang_node("a"), join_gang_node("b"))
+    cluster = given(join_gang_node("a"), join_gang_node("b"))
     cluster.apply_steps(add_gang_work("w", max_attempts=1), assign_gang("w", "a", "b"))
     first, second = start_gang(cluster, "w")
     cluster.apply_steps(
@@ -40,7 +39,7 @@ def test_the_member_that_failed_a_gang_is_rerun_as_a_single_node(tmp_path):
 
 
 def test_without_a_record_a_job_resumed_from_the_newest_checkpoint_of_an_earlier_job():
-    cluster = given(RaiseFeatureLevel(CHECKPOINT_FALLBACK - 1), join_node("a"), add_work("w"))
+    cluster = given(join_node("a"), add_work("w"), level=CHECKPOINT_FALLBACK - 1)
     for name in ("first", "second"):
         cluster.apply_steps(assign_work("w", "a"))
         job = cluster.job("w")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Timing
@@ -24,9 +23,7 @@ def explanation(cluster: StateMachineCluster) -> str:
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize("remedy", ["wait", "retire"])
 def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, remedy: str) -> None:
-    cluster = given(
-        RaiseFeatureLevel(5), change_setting("timing", TIMING), join_gang_node("gone"), join_gang_node("up")
-    )
+    cluster = given(change_setting("timing", TIMING), join_gang_node("gone"), join_gang_node("up"))
     cluster.apply_steps(
         add_gang_work("w", nodes), assign_work("w", "gone") if nodes == 1 else assign_gang("w", "up", "gone")
     )

@@ -21,6 +21,7 @@ from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
+from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.query_results import Why
 from statemachine.settings import Controller
 from statemachine.state import State
@@ -173,7 +174,8 @@ def test_every_waiting_item_can_say_why() -> None:
     assert code == "paused"
     assert all(value in sentence for value in ("new racks", "ringrift-node resume"))
     assert reason(given(add_claimable_work("w1")))[1] == "unclaimed"
-    assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
+    without_dependency = given(add_work("w1", depends_on=("w0",)), level=STRICT_DEPENDENCIES - 1)
+    assert reason(without_dependency)[1] == "dependency_missing"
     assert reason(placed(add_work("w0"), depends_on=("w0",)))[1] == "dependency"
     training = given(
         add_work("t1", "training"), add_work("w1", "training", ""), add_work("w0", "training", ""), claim_work("c1")

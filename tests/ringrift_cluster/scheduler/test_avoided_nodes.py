@@ -9,7 +9,6 @@ import pytest
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
@@ -41,7 +40,7 @@ TIMING = Timing(
 
 def cluster_of(*names: str) -> StateMachineCluster:
     settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
-    return given(RaiseFeatureLevel(5), *settings, *(join_gang_node(name, slots=1) for name in names)).advance_time(1)
+    return given(*settings, *(join_gang_node(name, slots=1) for name in names)).advance_time(1)
 
 
 def run_until(cluster: StateMachineCluster, condition: Callable[[], object], fault: str, limit_ms: int) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.work.shared_memory import SHARED_MEMORY
@@ -18,7 +17,7 @@ from tests.support.state_machine import StateMachineCluster, add_work, assign_wo
 def fail_on_a(error_class: str, work_type: str = "selfplay") -> StateMachineCluster:
     """Return a cluster in which the item `w` has failed on the node `a`, which the scheduler otherwise prefers."""
     nodes = join_gang_node("a", slots=64), join_gang_node("b", slots=1)
-    cluster = given(RaiseFeatureLevel(5), *nodes, add_work("w", work_type), assign_work("w", "a"), start_job("w"))
+    cluster = given(*nodes, add_work("w", work_type), assign_work("w", "a"), start_job("w"))
     cluster.apply_steps(fail_job("w", error_class))
     return cluster.advance_time(20_000, beating="ab")
 
@@ -60,7 +59,7 @@ def test_item_waits_for_a_restart_with_more_shared_memory(work_type: str) -> Non
 
 @pytest.mark.parametrize("is_spare_drained", [False, True])
 def test_gang_replaces_the_member_without_shared_memory(is_spare_drained: bool) -> None:
-    cluster = given(RaiseFeatureLevel(5), *map(join_gang_node, "abc"), add_gang_work("w"), assign_gang("w", "a", "b"))
+    cluster = given(*map(join_gang_node, "abc"), add_gang_work("w"), assign_gang("w", "a", "b"))
     first, second = start_gang(cluster, "w")
     cluster.apply_steps(
         FailJob(first.job, first.fence, SHARED_MEMORY, "no shared memory", 1),

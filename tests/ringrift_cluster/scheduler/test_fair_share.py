@@ -13,7 +13,6 @@ from ringrift_cluster.scheduler.fair_share import (
     compute_config_priorities,
     compute_config_shares,
 )
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Tally
@@ -40,7 +39,6 @@ def config(**more: object) -> GameConfig:
 
 def two_configs(**more: object) -> StateMachineCluster:
     return given(
-        RaiseFeatureLevel(2),
         join_node("a"),
         change_setting(f"config/{CONFIG}", config(**more)),
         change_setting("config/hex8_2p", config()),

@@ -13,7 +13,6 @@ from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.scheduler.training_placement import GANG_STARVATION_MS
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
@@ -47,7 +46,7 @@ TIMING = Timing(
 
 
 def fleet(*steps: Step) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *steps)
+    return given(change_setting("timing", TIMING), *steps)
 
 
 def with_gpus(join: JoinPeer, *models: str) -> JoinPeer:

@@ -11,7 +11,7 @@ from ringrift_cluster.scheduler.gpu_sharing import (
     compute_selfplay_job_targets_by_node,
     fit_relative_gpu_speeds,
 )
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
 from statemachine.versioned_structs import convert_to_feature_level
@@ -23,7 +23,7 @@ CARD = "NVIDIA GeForce RTX 4090"
 
 def measured(*speeds: int, work_type: str = "selfplay") -> StateMachineCluster:
     """Build a cluster in which each of four configs ran at these speeds with 1, 2, 3, ... jobs on the GPU."""
-    cluster = given(RaiseFeatureLevel(2))
+    cluster = given()
     for sharers, speed in enumerate(speeds, 1):
         for scale, config in enumerate("abcd", 1):
             row = Speed(work_type, config, CARD, sharers, (speed * scale,), cluster.now_ms)
@@ -50,13 +50,15 @@ def test_another_job_is_added_while_total_throughput_increases(speeds: tuple[int
 
 def test_old_speeds_are_measured_again_and_short_jobs_are_ignored() -> None:
     cluster = measured(100, 30)
-    cluster.state.cluster = type(cluster.state.cluster)(clock_ms=cluster.now_ms + MEASUREMENT_TTL_MS, feature_level=2)
+    cluster.state.cluster = type(cluster.state.cluster)(
+        clock_ms=cluster.now_ms + MEASUREMENT_TTL_MS, feature_level=SUPPORTED_FEATURE_LEVEL
+    )
     assert build_max_jobs_per_gpu_function(cluster.state)(CARD) == 1
     assert build_max_jobs_per_gpu_function(measured(100, 90, work_type="evaluation").state)(CARD) == 1
 
 
 def test_below_feature_level_2_the_limits_alone_decide() -> None:
-    assert build_max_jobs_per_gpu_function(given().state)(CARD) == 16
+    assert build_max_jobs_per_gpu_function(given(level=SPEED_MEASUREMENT - 1).state)(CARD) == 16
 
 
 def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -> None:
@@ -91,7 +93,7 @@ def test_a_node_has_as_many_jobs_as_its_gpus_hold_and_gain_from() -> None:
 def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     configs: int, played: int, jobs: int, most: int
 ) -> None:
-    cluster = given(RaiseFeatureLevel(2))
+    cluster = given()
     config = settings_profiles.fleet_profile()["config/hex8_2p"]
     for number in range(configs):
         cluster.apply_steps(change_setting(f"config/c{number}", convert_to_feature_level(config, 2)))

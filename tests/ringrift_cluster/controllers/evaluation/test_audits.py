@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from statemachine.alarms.deviations import compare_repeated_evaluations
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
+from statemachine.feature_levels import MATCH_AUDITS, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -22,10 +23,10 @@ from tests.support.state_machine import (
 )
 
 
-def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
+def evaluated(permille: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with two nodes and an evaluation that node `a` completed."""
-    cluster = given(RaiseFeatureLevel(level), join_node("a"), join_node("b"), define_game_config())
-    if level > 1:
+    cluster = given(join_node("a"), join_node("b"), define_game_config(), level=level)
+    if level >= MATCH_AUDITS:
         config = cluster.state.configs()[CONFIG]
         cluster.apply_steps(
             change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
@@ -37,13 +38,15 @@ def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
     return cluster
 
 
-def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
-    cluster = evaluated()
-    (again,) = queue_evaluation_spot_checks(cluster.state)
+@pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_another_node_repeats_an_evaluation_with_its_seed_and_once(level: int):
+    cluster = evaluated(level=level)
+    *pins, again = queue_evaluation_spot_checks(cluster.state)
+    assert len(pins) == (1 if level >= TEST_CONDITIONS else 0)
     assert again.needs.peers == ("b",)
     assert again.params["groups"] == "4"
     assert again.params["seed"].isdecimal()
-    cluster.apply_steps(again)
+    cluster.apply_steps(*pins, again)
     assert queue_evaluation_spot_checks(cluster.state) == []
     cluster.apply_steps(
         assign_work(again.work, "b"), complete_job(again.work, match=build_pair_result("heuristic", "random", 3, 1))
@@ -55,12 +58,11 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
 
 def test_no_audit_when_disabled_or_uninformative():
     assert queue_evaluation_spot_checks(evaluated(permille=0).state) == []
-    assert queue_evaluation_spot_checks(evaluated(level=1).state) == []
+    assert queue_evaluation_spot_checks(evaluated(level=MATCH_AUDITS - 1).state) == []
     alone = evaluated()
     alone.advance_time(200_000, beating=("a",))
     assert queue_evaluation_spot_checks(alone.state) == [], "no other node is there"
     reported = given(
-        RaiseFeatureLevel(2),
         define_game_config(),
         RecordMatch("m", CONFIG, build_pair_result("heuristic", "random", 1)),
     )

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.calibration import MIN_GAMES
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob
+from statemachine.feature_levels import SEAT_COUNTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
 from statemachine.settings import codec as settings_codec
@@ -26,7 +27,7 @@ class OneSided(Fleet):
     strength.
     """
 
-    def __init__(self, strength: float, seats_a: int | str | None = None, level: int = 3) -> None:
+    def __init__(self, strength: float, seats_a: int | str | None = None, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         super().__init__(peers=2, slots=2, level=level)
         self.strength, self.rng = strength, Random(1)
         for name in self.state.configs():
@@ -91,7 +92,9 @@ def test_a_missing_calibration_result_is_explained():
     assert all(count in note for count in ("wins", "losses", "games"))
 
 
-@pytest.mark.parametrize(("seats_a", "level"), [(1, 3), ("both", 3), (None, 2)])
+@pytest.mark.parametrize(
+    ("seats_a", "level"), [(1, SUPPORTED_FEATURE_LEVEL), ("both", SUPPORTED_FEATURE_LEVEL), (None, SEAT_COUNTS - 1)]
+)
 def test_no_calibration_with_known_seats_or_at_an_old_feature_level(seats_a, level):
     fleet = OneSided(200, seats_a, level)
     fleet.first_verdict()

@@ -17,7 +17,6 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.plans import OneSidedSprt, StartPlan, StartPlan2
@@ -53,10 +52,8 @@ class Arena:
 
     def __init__(self, *, nodes: int = 10, slots: int = 20, seed: int = 0) -> None:
         self.nodes = [f"n{number}" for number in range(nodes)]
-        self.cluster: StateMachineCluster = given(
-            RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new")
-        )
-        self.cluster.apply_steps(*(join_node(name, slots, feature_level=4) for name in self.nodes))
+        self.cluster: StateMachineCluster = given(define_template(), define_game_config(), *train_candidate("new"))
+        self.cluster.apply_steps(*(join_node(name, slots) for name in self.nodes))
         self.cluster.apply_steps(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
         self.rng = Random(seed)
         self.ends_at_ms: dict[str, int] = {}
@@ -141,7 +138,7 @@ def test_a_shorter_test_uses_fewer_slots() -> None:
 @pytest.mark.parametrize("stage", [{"params": {"games": "50"}}, {"needs": Needs(gpus=1)}], ids=["fixed size", "GPU"])
 def test_some_jobs_are_never_shortened(stage) -> None:
     cluster = Arena().cluster
-    cluster.apply_steps(join_node("gpu", gpus=64, slots=64, feature_level=4))
+    cluster.apply_steps(join_node("gpu", gpus=64, slots=64))
     config = cluster.state.config(CONFIG)
     config = replace(config, gate=replace(config.gate, stage=replace(config.gate.stage, **stage)))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config), LONG_TEST)

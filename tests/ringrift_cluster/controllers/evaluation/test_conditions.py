@@ -19,6 +19,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import ConditionOverrides, StartPlan3
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.settings.game_configs import Stage
 from statemachine.types import Evidence, Format, Needs
 from tests.support.messages import mentions
@@ -65,8 +66,8 @@ def test_later_jobs_of_a_plan_have_its_original_conditions(change):
 
 
 def test_a_plan_from_before_an_upgrade_follows_the_settings():
-    cluster = given_project(level=4).when(build_plan_command())
-    cluster.apply_steps(RaiseFeatureLevel(5), change_evaluation(tc="60"))
+    cluster = given_project(level=TEST_CONDITIONS - 1).when(build_plan_command())
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), change_evaluation(tc="60"))
     item, *_ = advance_match_plans(cluster.state)
     assert (item.template, item.params["tc"]) == ("run", "60")
     assert build_conditions_view(cluster.state, cluster.state.plans["t"]) is None

@@ -12,7 +12,6 @@ from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import StartPlan
@@ -55,10 +54,9 @@ INTERRUPTIONS: dict[str, tuple[Step, ...]] = {
 def cluster_with(*steps: Step) -> StateMachineCluster:
     champion = *train_candidate("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     return given(
-        RaiseFeatureLevel(4),
         define_template(),
         define_game_config(),
-        join_node("a", slots=64, feature_level=5),
+        join_node("a", slots=64),
         *champion,
         POPULATION,
         *steps,
@@ -136,7 +134,7 @@ def test_a_search_fails_when_its_branch_ends() -> None:
 
 
 def test_a_search_fails_when_its_input_has_been_deleted() -> None:
-    cluster = searching(RaiseFeatureLevel(5), inputs=(Input("model", digest_of("deleted")),))
+    cluster = searching(inputs=(Input("model", digest_of("deleted")),))
     for name in open_items(cluster):
         cluster.apply_steps(assign_work(name, "a"), fail_job(name, "infrastructure"))
     assert run_controllers(cluster).state.searches["s"].status == "failed"

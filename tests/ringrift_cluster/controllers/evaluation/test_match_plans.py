@@ -12,12 +12,11 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.models import RefuseModel
 from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.progress import compute_plan_state, get_plan_results
-from statemachine.types import Evidence, Format, MatchResult
+from statemachine.types import Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -42,7 +41,7 @@ PLAYERS = tuple(participant(name) for name in MODELS)
 
 
 def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a", slots=64))
+    cluster = given(define_template(), define_game_config(), join_node("a", slots=64))
     for name in MODELS:
         cluster.apply_steps(
             *train_candidate(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a")
@@ -115,11 +114,13 @@ def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
 
 def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
     cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
-    first = waiting(cluster)[0]
-    cluster.apply_steps(
-        assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
-    )
-    decided(cluster)
+    while cluster.state.plans["cup"].status == "running":
+        first, *others = waiting(cluster)
+        cluster.apply_steps(
+            assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
+        )
+        decided(cluster)
+    assert {cluster.status(spec.work) for spec in others} == {"cancelled"}
     assert (cluster.state.plans["cup"].winner, waiting(cluster)) == (PLAYERS[0], [])
 
 
@@ -231,9 +232,7 @@ def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() 
 
 def test_the_files_of_players_are_kept_while_their_plan_goes_on() -> None:
     cluster = given(define_template(), define_game_config(), *train_candidate("m0"), *train_candidate("m1"))
-    # Below feature level 2 any failed test rejects its candidate.
-    rejection = ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m0"), "random"), rejection)
+    cluster.apply_steps(RefuseModel(CONFIG, digest_of("m0"), "it loses"))
     cluster.apply_steps(change_setting("retention", st.Retention(rejected_models=0)))
     expired = expire_artifacts(cluster.state)
     assert [command.digest for command in expired if isinstance(command, ForgetArtifact)] == [digest_of("m0")]

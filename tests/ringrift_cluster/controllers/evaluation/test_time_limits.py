@@ -8,12 +8,11 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.plans import MEETING
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.state_machine import (
     CONFIG,
@@ -32,8 +31,8 @@ TEST = replace(RATING, gauntlet="t", params={MEETING: "test"})
 
 
 def build_cluster(level: int = SUPPORTED_FEATURE_LEVEL, **stage_params: str) -> StateMachineCluster:
-    nodes = [join_node(name, 4, feature_level=level) for name in "ab"]
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), *nodes)
+    nodes = [join_node(name, 4) for name in "ab"]
+    cluster = given(define_template(), define_game_config(), *nodes, level=level)
     config = cluster.state.configs()[CONFIG]
     stage = replace(config.gate.stage, params=stage_params)
     gate = replace(config.gate, stage=stage, groups_per_job=100, audit_permille=1000)
@@ -76,7 +75,7 @@ def play(
     cluster.apply_steps(CompleteJob(job.job, job.fence, counts={"games": 2 * pairs}, match=match, stopped=stopped))
 
 
-@pytest.mark.parametrize("level", [4, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
 @pytest.mark.parametrize(("pairing", "other"), [(TEST, RATING), (RATING, TEST), (TEST, replace(TEST, gauntlet="u"))])
 def test_a_job_at_its_limit_shortens_only_jobs_under_the_same_conditions(
     level: int, pairing: Pairing, other: Pairing

@@ -10,7 +10,6 @@ import pytest
 from ringrift_cluster.api.routes.searches import DEFAULT_CONFIRMATIONS, build_search_view
 from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.protocol.searches import SearchState
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, StartSearch2
 from statemachine.commands.work import CancelWork
 from statemachine.types import Dimension
@@ -38,9 +37,8 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
     )
     candidates = tuple((str(rng.randint(0, 20)),) for _ in range(CANDIDATES))
     cluster = given(
-        RaiseFeatureLevel(4),
         define_template(),
-        join_node("a", feature_level=4),
+        join_node("a"),
         start,
         BeginGeneration("s", 1, candidates, ""),
     )

@@ -7,6 +7,7 @@ from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majori
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
+from statemachine.feature_levels import FAIR_QUARANTINE, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Limits, Timing
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -71,7 +72,7 @@ def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
         join_node("d"),
         join_node("g", gpus=1),
     )
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), *nodes)
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), *nodes, level=FAIR_QUARANTINE - 1)
     fail_on(cluster, "a", "b")
     assert lifted(cluster) == []
     fail_on(cluster, "c")
@@ -82,20 +83,26 @@ def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
 
 
 def test_the_only_node_with_gpus_is_not_held_back_for_long() -> None:
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), join_node("g", gpus=1))
+    cluster = given(
+        change_setting("limits", Limits(failures_before_hold=1)),
+        join_node("a"),
+        join_node("g", gpus=1),
+        level=FAIR_QUARANTINE - 1,
+    )
     fail_on(cluster, "g")
     assert lifted(cluster) == ["g"]
 
 
 def test_a_node_that_an_operator_drains_stays_drained() -> None:
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), level=FAIR_QUARANTINE - 1)
     fail_on(cluster, "a")
     cluster.apply_steps(DrainPeer("a", True, "it goes"))
     assert lifted(cluster) == []
 
 
-def test_from_level_2_the_state_machine_limits_quarantine() -> None:
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a", feature_level=2))
+def test_after_an_upgrade_only_the_state_machine_limits_quarantine() -> None:
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), level=FAIR_QUARANTINE - 1)
     fail_on(cluster, "a")
-    cluster.apply_steps(RaiseFeatureLevel(2))
+    assert lifted(cluster) == ["a"]
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert lifted(cluster) == []

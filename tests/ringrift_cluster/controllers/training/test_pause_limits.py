@@ -8,9 +8,7 @@ from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.late_work import find_late_work_alerts
 from statemachine import queries
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, PauseConfig, ResumeConfig
-from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.settings import Timing
 from tests.support.fleet import Fleet
 from tests.support.state_machine import CONFIG, add_work, change_setting, define_game_config, define_template, given
@@ -43,7 +41,7 @@ def test_a_generation_limit_pauses_after_the_last_model_is_evaluated(score, cham
 def test_held_items_behind_the_item_of_a_user_are_no_demand_for_machines(monkeypatch):
     monkeypatch.setattr("ringrift_cluster.autoscaler.demand.MAX_EXAMINED_ITEMS", 2)
     held_items = [add_work(f"selfplay-{CONFIG}-{number}") for number in range(5)]
-    cluster = given(RaiseFeatureLevel(CONFIG_CONTROLS), define_template(), define_game_config(), add_work("mine"))
+    cluster = given(define_template(), define_game_config(), add_work("mine"))
     cluster.apply_steps(*held_items, PauseConfig(CONFIG))
     assert [demand.items for demand in group_pending_items_into_demands(cluster.state)] == [1]
 

@@ -18,10 +18,10 @@ from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
+from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence
@@ -47,9 +47,12 @@ from tests.support.state_machine import (
 OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
 
 
-def league() -> StateMachineCluster:
+def league(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
-    cluster = given(define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"))
+    cluster = given(
+        define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"), level=level
+    )
+    cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
         cluster.apply_steps(
             *train_candidate(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder)
@@ -74,20 +77,25 @@ def verdicts(cluster: StateMachineCluster) -> list[str]:
     return [str(row.status) for row in cluster.state.gauntlets.values()]
 
 
-def test_a_lost_candidate_is_abandoned_and_does_not_block_others() -> None:
-    cluster = decided(league())
+@pytest.mark.parametrize(
+    ("level", "status"),
+    [(REPEATABLE_GATING - 1, ModelStatus.REJECTED), (SUPPORTED_FEATURE_LEVEL, ModelStatus.CANDIDATE)],
+)
+def test_a_lost_candidate_is_abandoned_and_does_not_block_others(level: int, status: ModelStatus) -> None:
+    cluster = decided(league(level))
     assert len(waiting(cluster)) == 2
     cluster.advance_time(LOST_AFTER_MS - 2_000, beating=("a", "b"))
     assert run_gauntlets(cluster.state) == [], "its node may come back"
     cluster.advance_time(2_000, beating=("a", "b"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.ABANDONED]
-    assert cluster.state.models[CANDIDATE].status is ModelStatus.REJECTED
+    assert cluster.state.models[CANDIDATE].status is status
     assert waiting(cluster) == []
 
 
-def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
-    cluster = decided(league()).advance_time(LOST_AFTER_MS, beating=("a", "c"))
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
+def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback(level: int) -> None:
+    cluster = decided(league(level)).advance_time(LOST_AFTER_MS, beating=("a", "c"))
     assert (run_gauntlets(cluster.state), queue_missing_rating_games(cluster.state)) == ([], [])
     cluster.apply_steps(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
@@ -141,13 +149,13 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
     assert queue_missing_rating_games(cluster.state) == []
 
 
-# --- tests that fail, at feature level 2 ------------------------------------------------------------
+# --- tests that fail --------------------------------------------------------------------------------
 
 
-def league_of(*candidates: str) -> StateMachineCluster:
+def league_of(*candidates: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with a champion and candidates, all stored on node `a`."""
     quick = change_setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
-    cluster = given(RaiseFeatureLevel(2), quick, define_template(), define_game_config(), join_node("a"))
+    cluster = given(quick, define_template(), define_game_config(), join_node("a"), level=level)
     cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
     for name in ("champion", *candidates):
         cluster.apply_steps(*train_candidate(name), AddHolder(digest_of(name), "a"))
@@ -221,8 +229,9 @@ def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_wait
     assert running(decided(cluster)) == []
 
 
-def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() -> None:
-    cluster = decided(league_of("candidate"))
+@pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes(level: int) -> None:
+    cluster = decided(league_of("candidate", level=level))
     spec = waiting(cluster)[0]
     cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
     cluster.apply_steps(
@@ -235,7 +244,7 @@ def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() ->
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     old, new = cluster.state.gauntlets.values()
-    assert f"template/{spec.template}" in old.evidence.note
+    assert "template/run" in old.evidence.note
     assert (new.spec.candidate, new.tally) == (CANDIDATE, ())
     assert {one.gauntlet for one in waiting(cluster)} == {new.spec.gauntlet}
 
@@ -246,10 +255,10 @@ def test_an_operators_test_against_another_model_is_played_and_decides_nothing()
     cluster.apply_steps(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"))
     decided(cluster)
     (spec,) = waiting(cluster)
-    assert (spec.params["groups"], spec.gauntlet) == ("10", "by-hand")
-    cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
+    assert (spec.params["groups"], spec.gauntlet) == ("20", "by-hand")
+    cluster.apply_steps(claim_work("c", "a", work_types=("evaluation",)))
     cluster.apply_steps(
-        complete_job(spec.work, match=build_pair_result(participant("candidate"), participant("old"), losses=10))
+        complete_job(spec.work, match=build_pair_result(participant("candidate"), participant("old"), losses=20))
     )
     cluster.apply_steps(*run_gauntlets(cluster.state))
     assert cluster.state.gauntlets["by-hand"].status is GauntletStatus.REJECTED
@@ -269,16 +278,25 @@ def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
     assert cluster.state.models[CANDIDATE].failed_tests is UNSET
 
 
-@pytest.mark.parametrize(("mode", "games"), [("quick", 20), ("standard", 50), ("thorough", 100)])
-def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games: int) -> None:
-    cluster = league_of("candidate")
+@pytest.mark.parametrize(
+    ("mode", "level", "games"),
+    [
+        ("quick", EXACT_LLR - 1, 20),
+        ("quick", SUPPORTED_FEATURE_LEVEL, 40),
+        ("standard", SUPPORTED_FEATURE_LEVEL, 50),
+        ("thorough", SUPPORTED_FEATURE_LEVEL, 100),
+    ],
+)
+def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, level: int, games: int) -> None:
+    cluster = league_of("candidate", level=level)
     cluster.apply_steps(
         build_start_gauntlet_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand")
     )
     while cluster.state.gauntlets["by-hand"].status == "running":
         cluster.apply_steps(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):
-            cluster.apply_steps(claim_work(spec.work, work_types=("evaluation",)))
+            # The only node plays, because the verdict would otherwise wait for its second opinion.
+            cluster.apply_steps(claim_work(spec.work, "a", work_types=("evaluation",)))
             won = build_pair_result(participant("candidate"), participant("champion"), wins=int(spec.params["groups"]))
             cluster.apply_steps(complete_job(spec.work, match=won))
     row = cluster.state.gauntlets["by-hand"]
@@ -298,7 +316,7 @@ def test_an_undecided_candidate_yields_and_later_resumes_its_gauntlet() -> None:
         while active := running(decided(cluster)):
             for spec in waiting(cluster):
                 us = f"{active[0]}@policy-only"
-                cluster.apply_steps(claim_work(spec.work, work_types=("evaluation",)))
+                cluster.apply_steps(claim_work(spec.work, "a", work_types=("evaluation",)))
                 cluster.apply_steps(
                     complete_job(spec.work, match=build_pair_result(us, participant("champion"), **share))
                 )

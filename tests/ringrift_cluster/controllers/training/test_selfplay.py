@@ -7,16 +7,16 @@ from math import inf
 import pytest
 from msgspec import structs
 
+from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.training.selfplay import divide_items_among_configs_by_share, queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.alarms.failing import MIN_BACKOFF_MS
 from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
 from statemachine.evaluation.elo import describe_if_target_elo_reached
+from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, RECORDED_RATINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
@@ -43,7 +43,7 @@ OLD, NEW = digest_of("old"), digest_of("new")
 BY_HAND = Evidence("operator", note="by hand")
 
 
-def promoted() -> StateMachineCluster:
+def promoted(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
     cluster = given(
         define_template(),
@@ -52,6 +52,7 @@ def promoted() -> StateMachineCluster:
         join_node("b"),
         *train_candidate("old"),
         *train_candidate("new"),
+        level=level,
     )
     for digest, holder in ((OLD, "a"), (NEW, "b")):
         cluster.apply_steps(DropHolder(digest, "trainer"), AddHolder(digest, holder))
@@ -60,14 +61,15 @@ def promoted() -> StateMachineCluster:
 
 
 @pytest.mark.parametrize(("target", "wins", "queued"), [(600, 9, False), (0, 9, True), (600, 5, True)])
-def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued):
-    cluster = promoted()
-    cluster.apply_steps(*(join_node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
+@pytest.mark.parametrize("level", [RECORDED_RATINGS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued, level: int):
+    cluster = promoted(level)
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(change_setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
     assert bool(queue_selfplay(cluster.state))
     games = build_pair_result(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.apply_steps(RecordMatch("m", CONFIG, games))
+    cluster.apply_steps(*fit_ratings(collect_rating_inputs(cluster.state)))
     assert bool(queue_selfplay(cluster.state)) is queued
     assert (600 in numbers_in(describe_if_target_elo_reached(cluster.state, CONFIG))) is not queued
     assert [*queue_selfplay(cluster.copy_via_snapshot().state)] == [*queue_selfplay(cluster.state)]
@@ -93,8 +95,8 @@ def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> Non
     assert len(place_work(cluster.state)) == 2
 
 
-def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
-    cluster = promoted()
+def test_at_an_earlier_level_user_items_and_items_of_an_available_former_champion_stay() -> None:
+    cluster = promoted(level=CURRENT_CHAMPION_SELFPLAY - 1)
     assert models_of_the_stock(cluster) == [NEW, NEW]
     cluster.apply_steps(
         add_work("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random")
@@ -108,7 +110,6 @@ def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
 
 def test_pending_items_follow_the_champion_while_running_and_user_items_stay() -> None:
     cluster = promoted()
-    cluster.apply_steps(*(join_node(name, incarnation=2, feature_level=5) for name in "ab"), RaiseFeatureLevel(5))
     assert models_of_the_stock(cluster) == [NEW, NEW]
     cluster.apply_steps(place_work(cluster.state)[0], add_work("mine", inputs=(Input("model", NEW),)))
     cluster.apply_steps(RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
@@ -120,9 +121,10 @@ def test_pending_items_follow_the_champion_while_running_and_user_items_stay() -
 
 def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
+    cluster.apply_steps(add_work("never", "export"))
     cluster.apply_steps(*(add_work(f"theirs{n}", depends_on=("never",)) for n in range(5)))
     assert len(queue_selfplay(cluster.state)) == 2
-    cluster.apply_steps(add_work("runs"), claim_work("c", "a"))
+    cluster.apply_steps(add_work("runs"), claim_work("c", "a", work_types=("selfplay",)))
     assert len(queue_selfplay(cluster.state)) == 1
 
 
@@ -145,8 +147,7 @@ def test_a_config_whose_first_model_was_rejected_gets_another_one() -> None:
     (first,) = queue_selfplay(cluster.state)
     cluster.apply_steps(*train_candidate("m", work_type="initial"))
     assert queue_selfplay(cluster.state) == [], "its first model waits for promotion"
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
-    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(RefuseModel(CONFIG, digest_of("m"), "it cannot play"))
     assert cluster.state.models[digest_of("m")].status is ModelStatus.REJECTED
     (command,) = queue_selfplay(cluster.state)
     assert isinstance(first, AddWork)

@@ -12,11 +12,11 @@ from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_RE
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
+from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import Stage, Step, Training
@@ -50,11 +50,11 @@ def moved(name: str, to: str) -> list[Command]:
     return [DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), to)]
 
 
-def played(*shards: tuple[str, str], level: int = 2) -> StateMachineCluster:
+def played(*shards: tuple[str, str], level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with the champion `m` on node `a`, and files of 600 games, each stored on the node that produced
     it.
     """
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"), join_node("b"))
+    cluster = given(define_template(), define_game_config(), join_node("a"), join_node("b"), level=level)
     cluster.apply_steps(*train_candidate("m"), *moved("m", "a"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     for name, holder in shards:
@@ -94,7 +94,7 @@ def test_training_resumes_from_the_newest_available_model() -> None:
 
 
 def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
-    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
+    cluster = given(define_template(), define_game_config(), join_node("a"))
     cluster.apply_steps(add_work("g"), claim_work("c", "a", work_types=("selfplay",)))
     cluster.apply_steps(complete_job("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
@@ -227,8 +227,9 @@ def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_
     assert data == {"init": digest_of("m"), "data": digest_of("filter")}
 
 
-def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() -> None:
-    cluster = played(("g0", "a"), ("g1", "a"))
+@pytest.mark.parametrize("level", [STRICT_DEPENDENCIES - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason(level: int) -> None:
+    cluster = played(("g0", "a"), ("g1", "a"), level=level)
     config = cluster.state.configs()[CONFIG]
     stage = replace(config.initial, max_attempts=1)
     cluster.apply_steps(
@@ -246,13 +247,11 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
         start_job(export.work),
         fail_job(export.work, error="no games"),
     )
-    commands = queue_training(cluster.state)
-    assert [command.work for command in commands if isinstance(command, CancelWork)] == [training.work, pack.work]
-    command = commands[0]
-    assert isinstance(command, CancelWork)
-    assert export.work in command.reason
-    assert "no games" in command.reason
-    cluster.apply_steps(*commands)
+    cluster.apply_steps(*queue_training(cluster.state))
+    assert (cluster.status(training.work), cluster.status(pack.work)) == ("cancelled", "cancelled")
+    reason = cluster.state.work[training.work].reason
+    assert export.work in reason
+    assert "no games" in reason
     assert queue_training(cluster.state) == [], "there is time to repair it"
 
 
@@ -328,7 +327,7 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
 
 
 @pytest.mark.parametrize("steps", [(), (Step("export", Stage("run")),)])
-@pytest.mark.parametrize(("level", "files"), [(3, 1_000), (4, 5_000)])
+@pytest.mark.parametrize(("level", "files"), [(LARGE_TRAINING_WINDOWS - 1, 1_000), (SUPPORTED_FEATURE_LEVEL, 5_000)])
 def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
     level: int, files: int, steps: tuple[Step, ...]
 ) -> None:
