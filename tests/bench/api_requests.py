@@ -27,8 +27,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine import settings as st
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
@@ -41,7 +40,6 @@ class NoHeartbeats:
 
 def serve(port_of: socket.socket, folder: str) -> None:
     replica = MemoryReplica()
-    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))
     services = Services(
         replica=replica,

@@ -25,6 +25,7 @@ from selenium import webdriver
 from ringrift_cluster.config import settings_profiles
 from statemachine.commands import decode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Gpu, PeerFacts
 from tests.bench.feed import cpu_percent
 from tests.support.node_processes import NodeProcess, TestCluster
@@ -47,7 +48,9 @@ class Request(NamedTuple):
 
 
 def add_machines(voter: NodeProcess, names: list[str]) -> None:
-    wait_until(lambda: voter.get("/status")["feature_level"] > 1, "the feature level of the settings")
+    wait_until(
+        lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the feature level of the settings"
+    )
     voter.propose(*map(decode_command, settings_profiles.encode_profile_commands(settings_profiles.Profile.FLEET)))
     joins = []
     for name in names:

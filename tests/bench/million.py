@@ -31,9 +31,10 @@ from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine import settings as st
 from statemachine import snapshot_format
 from statemachine.commands import encode_command
-from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
@@ -94,7 +95,8 @@ def rows(items: int, ended: float) -> Tables:
         artifacts.append(file)
     limits = st.Limits(pending_per_class=10**9)
     made = StateMachine()
-    made.apply(1, 1, encode_entry(1, 0, [encode_command(ChangeSetting("limits", settings_codec.encode(limits)))]))
+    commands = (RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), ChangeSetting("limits", settings_codec.encode(limits)))
+    made.apply(1, 1, encode_entry(1, 0, [encode_command(command) for command in commands]))
     return {
         "cluster": [replace(made.state.cluster, clock_ms=items, seq=2 * items + 2, fence=items + 1)],
         "settings": list(made.state.settings.values()),

@@ -26,6 +26,7 @@ from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal, ReadResult
 from statemachine.state import State
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
@@ -83,7 +84,9 @@ def beating(leader: NodeProcess, nodes: int) -> Iterator[None]:
 
 def queue(leader: NodeProcess, waiting: int) -> None:
     """Queue self-play items for 12 game configs, as a user would."""
-    wait_until(lambda: leader.get("/status")["feature_level"] > 1, "the feature level of the settings")
+    wait_until(
+        lambda: leader.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the feature level of the settings"
+    )
     leader.propose(*map(decode_command, settings_profiles.encode_profile_commands(settings_profiles.Profile.FLEET)))
     configs = [f"{board}_{players}p" for board in settings_profiles.BOARDS for players in settings_profiles.PLAYERS]
     for part in batches(waiting):

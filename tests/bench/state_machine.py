@@ -14,11 +14,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from statemachine.commands import Command, encode_command
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, RenewJobs, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.types import Beat, JobProgress, Output
 from tests.support.state_machine import digest_of, join_node
@@ -34,7 +36,10 @@ class Bench:
         self.machine = StateMachine()
         self.items = items
         self.batch = batch
-        self.index = 0
+        self.index = 1
+        self.machine.apply(
+            self.index, 1, encode_entry(1, 0, [encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))])
+        )
 
     def run(self, name: str, make: Callable[[int], Command], each: int = 1) -> None:
         """Apply one command per `each` items, with one batch of items per entry, and print a table row."""
