@@ -52,8 +52,28 @@ ANSWERS = {
     "configs show": "training",
     "nodes drain": "gpu-7",
 }
-#: These commands need a project, a browser or a node that runs jobs, and have their own tests.
-NOT_RUN = ("dashboard", "projects update", "run", "jobs rerun", "tests start", f"configs set {CONFIG} epochs")
+#: The beginnings of the commands that are executed. They use only the API and files in the working directory.
+EXECUTED = (
+    *("status", "pause", "resume", "elo", "events", "why", "logs", "work get"),
+    *("cluster backup cluster.backup", "cluster cost", "cluster history"),
+    *("configs show", f"configs set {CONFIG} weight"),
+    *(f"games add {CONFIG} old/", "games play", "games remove", "games show"),
+    *("jobs cancel", "jobs list", "jobs retry"),
+    *(f"models get {CONFIG} --out best.pt", "models pin", "models rollback", "models show"),
+    *("nodes drain", "nodes gpus", "nodes undrain"),
+)
+#: Groups that are executed without a subcommand.
+LISTINGS = ("jobs", "nodes")
+#: These commands need a project, a browser, real games files or a node that runs jobs, and have their own tests.
+NOT_RUN = (
+    "dashboard",
+    "projects update",
+    "run",
+    "jobs rerun",
+    "tests start",
+    "games get",
+    f"configs set {CONFIG} epochs",
+)
 
 
 def documented_commands() -> list[str]:
@@ -122,10 +142,9 @@ def test_every_everyday_question_is_answered_by_its_command(
     (tmp_path / "old/old.db").write_text('{"moves": [1, 2]}\n{"moves": [2, 1]}\n')
     outputs = {}
     for command in documented_commands():
-        if command.startswith("games get"):
-            continue  # The simulated games files do not have their registered size; see test_downloads.py.
         if command.startswith(NOT_RUN):
             continue
+        assert command in LISTINGS or command.startswith(EXECUTED), f"add {command!r} to EXECUTED or NOT_RUN"
         done = ask(command)
         assert done.exit_code == 0, (command, done.output, done.exception)
         assert done.stdout.strip(), command

@@ -4,37 +4,60 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import click
 import pytest
 
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.compat.cli_names import standardize_command
 from tests.ringrift_cluster.cli.calls import runner
 
 ROOT = Path(__file__).parents[3]
 #: Stands for a value that the message fills in.
 VALUE = "1"
+#: The only command in which the value stands for a list of options instead of an argument.
+SERVE_WITH_OPTIONS = ("serve", VALUE)
 #: A command in backquotes, or a bare command up to the next punctuation.
 COMMAND = re.compile(r"`ringrift-node ([a-z][^`\n]*)|(?<![`/])ringrift-node ([a-z][^`\n,;:()]*)")
-#: Commands that are only parsed, because they act on this machine, use SSH, stop the server or wait.
-NOT_RUN = {"serve", "demo", "doctor", "workload", "certs", "raft", "backup", "restore", "restart", "shutdown", "voters"}
-NOT_RUN |= {
-    "create",
-    "install",
-    "update",
-    "leader",
-    "games",
-    "drain",
-    "scaling",
-    "get",
-    "--follow",
-    "-f",
-    "--out",
-    "--watch",
+#: The subcommands of each group that are executed, by their standard names. Add a command only if it does nothing but
+#: call the API and print the response. All other commands are only parsed.
+EXECUTED_SUBCOMMANDS = {
+    "": "elo logs pause resume status why",
+    "artifacts": "claim-bucket list manifest orphans purge register remove status",
+    "branch": "cancel list promote rollback show start",
+    "cluster": "feature-level",
+    "cluster tokens": "add revoke",
+    "configs": "copy delete get list pause set show",
+    "fleet": "list remove terminate",
+    "jobs": "cancel dismiss list retry show",
+    "matches": "nodes void",
+    "models": "list promote rollback unpin",
+    "nodes": "list retire undrain",
+    "nodes gpus": "drain undrain",
+    "projects": "delete show use",
+    "search": "cancel report",
+    "settings": "change remove seed set show",
+    "templates": "delete",
+    "tests": "cancel list show",
+    "tournament": "cancel",
+    "work": "add list show",
 }
-USE_SSH = {"start", "stop", "uninstall", "add-voter", "replace-voter", "renew-certs"}
+EXECUTED_PATHS = {(*group.split(), name) for group, names in EXECUTED_SUBCOMMANDS.items() for name in names.split()}
+#: The options that an executed command may have. Other options can wait or name a file.
+EXECUTED_OPTIONS = {
+    "--config",
+    "--force",
+    "--kind",
+    "--node",
+    "--nodes",
+    "--reason",
+    "--scope",
+    "--status",
+    "--stop",
+    "-o",
+}
 
 
 def strings_in(node: ast.AST) -> Iterator[str]:
@@ -70,25 +93,49 @@ def recommended_commands() -> dict[tuple[str, ...], bool]:
 COMMANDS = recommended_commands()
 
 
+def list_options(words: Sequence[str]) -> set[str]:
+    return {word.partition("=")[0] for word in words if re.match("--?[a-z]", word)}
+
+
+def is_executed(words: Sequence[str]) -> bool:
+    standard_words = standardize_command(words)
+    has_allowed_path = any(standard_words[: len(path)] == path for path in EXECUTED_PATHS)
+    return has_allowed_path and list_options(words) <= EXECUTED_OPTIONS
+
+
 def test_the_extraction_finds_commands() -> None:
-    assert len(COMMANDS) > 40
+    assert len(list(filter(is_executed, COMMANDS))) > 40
+
+
+def test_the_allow_list_names_single_commands_by_their_standard_paths() -> None:
+    for path in EXECUTED_PATHS:
+        assert standardize_command(path) == path
+        assert not isinstance(app.find_command_at(" ".join(path)), click.Group), path
+
+
+def test_only_allowed_commands_and_their_aliases_are_executed() -> None:
+    allowed_lines = ["projects show", "workload show", "token create NAME --scope join"]
+    other_lines = ["init ~/game", "projects add ~/game", "workload adopt ~/game", "logs -f 1", "new-command"]
+    assert [line for line in allowed_lines + other_lines if is_executed(line.split())] == allowed_lines
 
 
 @pytest.mark.parametrize("words", sorted(COMMANDS), ids=" ".join)
-def test_a_recommended_command_is_valid(
-    words: tuple[str, ...], url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)  # Commands such as `init` write files.
+def test_a_recommended_command_is_parsed(words: tuple[str, ...]) -> None:
     command: click.Command = app
     arguments = list(words)
     while isinstance(command, click.Group) and arguments and arguments[0][0] != "-" and arguments[0] != VALUE:
         command = command.commands[arguments.pop(0)]
     flags = {flag for param in command.params for flag in (*param.opts, *param.secondary_opts)} | {"--help"}
-    assert {word.partition("=")[0] for word in arguments if re.match("--?[a-z]", word)} <= flags
-    if NOT_RUN.intersection(words) or (words[0] == "fleet" and USE_SSH.intersection(words)):
-        return
+    assert list_options(arguments) <= flags
+    if COMMANDS[words] and words != SERVE_WITH_OPTIONS and not isinstance(command, click.Group):
+        # The parser alone converts no value, so it opens no file. A message may omit required arguments.
+        parser = command.make_parser(click.Context(command, resilient_parsing=True, **app.context_settings))
+        _, extra_arguments, _ = parser.parse_args(arguments)
+        assert not extra_arguments
+
+
+@pytest.mark.parametrize("words", sorted(filter(is_executed, COMMANDS)), ids=" ".join)
+def test_an_allowed_command_runs_without_an_exception(words: tuple[str, ...], url: str) -> None:
     result = runner.invoke(app, words, env={"RINGRIFT_API": url})
     assert result.exception is None or isinstance(result.exception, SystemExit)
     assert "No such option" not in result.output
-    if COMMANDS[words]:
-        assert "unexpected extra argument" not in result.output

@@ -22,7 +22,8 @@ from tests.ringrift_cluster.cli.test_recommended_commands import COMMANDS
 
 def parse(line: str) -> click.Context:
     """Parse a command line without running the command."""
-    context, words = click.Context(app), shlex.split(line)
+    # Click caches the help option of a command, so a context without the settings would affect later tests.
+    context, words = click.Context(app, **app.context_settings), shlex.split(line)
     command: click.Command = app
     while isinstance(command, click.Group):
         name = words.pop(0)

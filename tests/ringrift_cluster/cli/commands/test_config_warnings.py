@@ -50,7 +50,10 @@ def cli(fleet: Fleet, tmp_path: Path) -> Iterator[Cli]:
 
 
 def list_suggested_commands(text: str) -> list[list[str]]:
-    return [shlex.split(command) for command in re.findall(r"`ringrift-node (.*?)`", text)]
+    return [
+        shlex.split(command)
+        for command in re.findall(r"`ringrift-node ((?:branch start|configs set|settings change) .*?)`", text)
+    ]
 
 
 def test_a_late_change_of_the_network_leads_to_a_branch_with_a_true_control(cli: Cli, fleet: Fleet) -> None:
