@@ -21,7 +21,6 @@ from executors.machine.host import GIB
 from ringrift_cluster.config import openspiel_settings, settings_profiles
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig
@@ -88,7 +87,6 @@ def list_gpu_requirements() -> list[Requirement]:
 async def join_node(directory: Path) -> MemoryCluster:
     """Return a cluster that an agent has joined. The agent has stopped without leaving, so it starts no job."""
     cluster = MemoryCluster()
-    cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.change_setting("template/t", Template(argv=("true",)))
     scanner = NvmlScanner()
     node = AgentNode(cluster, directory, options=replace(OPTIONS, feature_level=SUPPORTED_FEATURE_LEVEL), gpus=scanner)

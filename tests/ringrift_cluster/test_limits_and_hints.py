@@ -15,6 +15,7 @@ from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.support.state_machine import StateMachineCluster
@@ -55,7 +56,9 @@ def test_a_huge_tier_bound_is_refused(tiers: str):
 def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(history_metrics, "MAX_NODES", 1)
     cluster = StateMachineCluster()
-    cluster.apply(*(JoinPeer(name, 1, "boot", "follower", "", PeerFacts()) for name in "abc"))
+    cluster.apply(
+        *(JoinPeer(name, 1, "boot", "follower", "", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)) for name in "abc")
+    )
     peers = dict(cluster.state.peers.items())
     peers["a"] = replace(peers["a"], status=PeerStatus.DEAD)
     monkeypatch.setattr(cluster.state, "peers", peers)

@@ -24,9 +24,9 @@ from ringrift_cluster.client import Client, Refused
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from ringrift_cluster.protocol.orphans import OrphanRegistration
 from statemachine.commands.artifacts import AddGames, AddHolder, ForgetArtifact, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import ReplicaStatus, Stale
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
@@ -43,8 +43,8 @@ NO_GRACE = replace(EAGER, blob_min_age_s=0.0, request_timeout_s=0.0)
 
 
 class NamedCluster(MemoryCluster):
-    def __init__(self, cluster_id: str) -> None:
-        super().__init__()
+    def __init__(self, cluster_id: str, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
+        super().__init__(level=level)
         self.fields: dict[str, Any] = {"cluster_id": cluster_id}
 
     def status(self) -> ReplicaStatus:
@@ -52,11 +52,15 @@ class NamedCluster(MemoryCluster):
 
 
 def join(
-    nodes: StorageSite, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0
+    nodes: StorageSite,
+    cluster_id: str,
+    *,
+    bucket: Bucket | None = None,
+    level: int = SUPPORTED_FEATURE_LEVEL,
+    quota: int = 0,
 ) -> StorageNode:
     """Start a new, empty cluster, and the node `s` in it with the files that it already has."""
-    nodes.cluster = NamedCluster(cluster_id)
-    nodes.cluster.apply_commands(RaiseFeatureLevel(level))
+    nodes.cluster = NamedCluster(cluster_id, level)
     nodes.set_artifact_rules(RULES)
     store = S3ObjectStore(bucket, cluster_id) if bucket else None
     return nodes.node("s", options=NO_GRACE, object_store=store, quota_bytes=quota)
@@ -144,7 +148,7 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
     run(tmp_path, go)
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [ORPHAN_ORIGINS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path, level: int) -> None:
     async def go(nodes: StorageSite) -> None:
         old = join(nodes, "old")
@@ -156,13 +160,13 @@ def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path
         node = join(nodes, "new", level=level)
         await check(node)
         state = nodes.cluster.state
-        assert state.cluster.orphaned_states == ({"s": (CONFIG,)} if level == 5 else msgspec.UNSET)
+        assert state.cluster.orphaned_states == ({"s": (CONFIG,)} if level >= ORPHAN_ORIGINS else msgspec.UNSET)
 
         await cli(nodes, "register")
         await check(node)
         assert not state.cluster.orphaned_states
-        assert state.models[model].state == (training_state if level == 5 else msgspec.UNSET)
-        assert await listed(nodes) == (set() if level == 5 else {training_state})
+        assert state.models[model].state == (training_state if level >= ORPHAN_ORIGINS else msgspec.UNSET)
+        assert await listed(nodes) == (set() if level >= ORPHAN_ORIGINS else {training_state})
 
     run(tmp_path, go)
 
@@ -174,7 +178,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_s
         raise OSError("the disk does not respond")
 
     async def go(nodes: StorageSite) -> None:
-        node = join(nodes, "restored", level=5)
+        node = join(nodes, "restored")
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
         with monkeypatch.context() as patch, pytest.raises(OSError, match="disk"):
             patch.setattr(node.blobs, "digests", fail_listing)
@@ -187,7 +191,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_s
     run(tmp_path, go)
 
 
-@pytest.mark.parametrize(("level", "expected_reads"), [(4, 0), (5, 3)])
+@pytest.mark.parametrize(("level", "expected_reads"), [(ORPHAN_ORIGINS - 1, 0), (SUPPORTED_FEATURE_LEVEL, 3)])
 def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int, expected_reads: int
 ) -> None:
@@ -254,13 +258,15 @@ def test_the_answer_of_another_cluster_at_the_same_address_deletes_nothing(
     run(tmp_path, go)
 
 
-def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path: Path) -> None:
+@pytest.mark.parametrize("level", [ORPHAN_REGISTRATION - 1, SUPPORTED_FEATURE_LEVEL])
+def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path: Path, level: int) -> None:
     async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes)
-        node = join(nodes, "new", level=3)
+        node = join(nodes, "new", level=level)
         await check(node)
         assert await alert(nodes) == 3
-        await cli(nodes, "register", code=1)
+        if level < ORPHAN_REGISTRATION:
+            await cli(nodes, "register", code=1)
         await cli(nodes, "purge", code=2)
         await cli(nodes, "purge", "", "--yes", code=5)
         await cli(nodes, "purge", "--node", "other", "--yes", code=5)
@@ -395,7 +401,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_b
         raise BlobError("the bucket does not respond")
 
     async def go(nodes: StorageSite) -> None:
-        node = join(nodes, "restored", bucket=bucket, level=5)
+        node = join(nodes, "restored", bucket=bucket)
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
         await node.storage.inventory.reconcile()
         with monkeypatch.context() as patch:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ringrift_cluster.config.settings_profiles import Profile
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.peers import DrainPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.types import Gpu, PeerFacts
 from tests.support.fleet import Fleet
@@ -36,7 +37,14 @@ def build_populated_state() -> StateMachine:
             change_setting(f"config/{key}", replace(config, training=replace(config.training, games_between=500)))
         )
     for name in NODES:
-        facts = PeerFacts(hostname=name, cpu_slots=32, ram_bytes=512 * 2**30, gpus=build_gpus(name), release="0.2.0")
+        facts = PeerFacts(
+            hostname=name,
+            cpu_slots=32,
+            ram_bytes=512 * 2**30,
+            gpus=build_gpus(name),
+            release="0.2.0",
+            feature_level=SUPPORTED_FEATURE_LEVEL,
+        )
         fleet.join(name, facts)
         # Training jobs get the GPUs of a new machine.
         for _ in range(8):

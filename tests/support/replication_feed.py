@@ -14,6 +14,9 @@ from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from ringrift_cluster.replication.protocol import StreamBatch
 from ringrift_cluster.replication.server import ReplicationApp
+from statemachine.commands import encode_command
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from tests.support.fake_voters import FakeVoter
 from tests.support.follower_replica import encode_add_work
 from tests.support.streaming_transport import Pipe, Streaming
@@ -63,7 +66,8 @@ class FeedServer:
     """A voter, its feed router, and helpers that send feed requests."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
-        self.voter = FakeVoter("a", directory, keep=options.pop("keep", 1000))
+        # The log starts empty, and `commit` raises the feature level, so the nth work item has the index n.
+        self.voter = FakeVoter("a", directory, keep=options.pop("keep", 1000), level=BASE_LEVEL)
         self.router = ReplicationApp(self.voter, **options)
         #: Whether the clients' token is valid.
         self.is_token_valid = True
@@ -76,7 +80,10 @@ class FeedServer:
 
     def commit(self, *names: str) -> None:
         for name in names:
-            self.voter.commit([encode_add_work(name)])
+            commands = [encode_add_work(name)]
+            if self.voter.machine.index == 0:
+                commands.insert(0, encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)))
+            self.voter.commit(commands)
 
     def chain_at(self, index: int) -> str:
         (found,) = [a for a in self.voter.window.entries_after(index - 1) or [] if a.index == index]

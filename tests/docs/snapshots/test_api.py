@@ -18,6 +18,7 @@ from ringrift_cluster.protocol.problems import MEDIA_TYPE
 from ringrift_cluster.security.tls import NodeTlsContexts, TlsError, TlsFiles
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import NEVER_MS
 from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     CHAMPION,
@@ -25,7 +26,6 @@ from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     auth_client,
     client,
     guarded,
-    newest,
     orders,
     replica,
     services,
@@ -33,6 +33,8 @@ from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
 from tests.ringrift_cluster.api.guarded import bearer
 from tests.ringrift_cluster.api.routes import test_pipeline as pipelines
 from tests.ringrift_cluster.api.routes import test_voters as voters
+from tests.ringrift_cluster.api.routes.test_admin import JOIN_OUTDATED_WORKER
+from tests.ringrift_cluster.conftest import level  # noqa: F401 - a fixture
 from tests.support.memory_replica import MemoryReplica
 from tests.support.pki import Authority
 
@@ -112,13 +114,16 @@ def error_of(kind: type[Exception], action: Callable[..., object], *arguments: A
     return str(raised.value)
 
 
-@pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize("topic", REFUSALS)
 async def test_refusals(topic: str, client: httpx.AsyncClient, snapshot: SnapshotAssertion) -> None:
     assert await transcript(client, REFUSALS[topic]) == snapshot
 
 
-async def test_feature_level_refusals(client: httpx.AsyncClient, snapshot: SnapshotAssertion) -> None:
+@pytest.mark.parametrize("level", [BASE_LEVEL])
+async def test_feature_level_refusals(
+    client: httpx.AsyncClient, replica: MemoryReplica, snapshot: SnapshotAssertion
+) -> None:
+    replica.commit_commands(JOIN_OUTDATED_WORKER)
     requests = [
         ("POST /admin/feature-level", {"level": 3}),
         ("POST /admin/feature-level", {"level": 2}),

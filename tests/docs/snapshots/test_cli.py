@@ -26,10 +26,10 @@ from ringrift_cluster.fleet.workflows.create import CreatedCluster
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.status import Status
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import ClaimWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.config import test_settings
 from tests.ringrift_cluster.fleet import test_hosts_file, test_update
@@ -81,14 +81,14 @@ def shell(voter: FakeVoter, tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.fixture
 def worker(voter: FakeVoter) -> None:
-    facts = PeerFacts(cpu_slots=4, feature_level=4, release="0.3.9")
-    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts), RaiseFeatureLevel(4))
+    facts = PeerFacts(cpu_slots=4, feature_level=SUPPORTED_FEATURE_LEVEL, release="0.3.9")
+    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts))
 
 
 @pytest.fixture
 def fleet(voter: FakeVoter) -> Fleet:
     """Give the voter a simulated fleet that has trained a champion."""
-    simulated = Fleet(peers=4, level=4)
+    simulated = Fleet(peers=4)
     while "connect4_2p" not in simulated.state.index.champions:
         simulated.run_round()
     voter.adopt(simulated.machine)

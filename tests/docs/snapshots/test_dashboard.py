@@ -12,6 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, orders, replica, services  # noqa: F401
+from tests.ringrift_cluster.conftest import level  # noqa: F401 - a fixture
 from tests.support.http_server import serve_app
 from tests.system.dashboard.conftest import browser, page  # noqa: F401 - fixtures
 from tests.system.dashboard.page import DIALOG, Page

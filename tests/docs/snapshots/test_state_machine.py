@@ -20,6 +20,7 @@ from statemachine.commands.searches import StartSearch
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Rejected
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import explain_no_leader
 from statemachine.types import Dimension, Evidence, Needs, Scope
 from tests.support.state_machine import (
@@ -54,7 +55,7 @@ REFUSALS: dict[str, tuple[Step, ...]] = {
     "unknown work item": (CancelWork("w"),),
     "work ID in use": (add_work("w"), add_work("w", priority=1)),
     "dependency on itself": (add_work("w", depends_on=("w",)),),
-    "unknown dependency": (RaiseFeatureLevel(3), add_work("w", depends_on=("typo",))),
+    "unknown dependency": (add_work("w", depends_on=("typo",)),),
     "retry of running work": (*RUNNING, RetryWork("w")),
     "stale fence": (*RUNNING, ReportJob("w.1", 7, "running")),
     "self-play without games": (*RUNNING, complete_job("w", games=0)),
@@ -64,7 +65,10 @@ REFUSALS: dict[str, tuple[Step, ...]] = {
     "node not allowed": placement(Needs(peers=("b", "c"))),
     "removal of a live node": (join_node("a"), RemovePeer("a")),
     "node ID in use": (join_node("a"), join_node("a", boot="other", address="http://other:8770")),
-    "feature level not supported": (join_node("a"), RaiseFeatureLevel(2)),
+    "feature level not supported": (
+        join_node("a", feature_level=BASE_LEVEL),
+        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL),
+    ),
     "unknown setting": (ChangeSetting("timeout", "{}"),),
     "inconsistent setting": (ChangeSetting("timing", '{"heartbeat_ms": 30000}'),),
     "reserved token name": (CreateToken("root", Scope.READ, digest_of("secret")),),
@@ -84,9 +88,8 @@ REFUSALS: dict[str, tuple[Step, ...]] = {
     "match without games": (RecordMatch("m", CONFIG, build_pair_result("heuristic", "random")),),
     "match against itself": (RecordMatch("m", CONFIG, build_pair_result("random", "random", wins=1)),),
     "match of an unknown model": (RecordMatch("m", CONFIG, build_pair_result(participant("model"), "random", wins=1)),),
-    "empty search range": (RaiseFeatureLevel(2), StartSearch("s", (Dimension("x", "1", "1"),))),
+    "empty search range": (StartSearch("s", (Dimension("x", "1", "1"),)),),
     "branch without a champion": (
-        RaiseFeatureLevel(3),
         define_game_config(),
         StartBranches((BranchSpec(f"{CONFIG}.b", CONFIG, "b"),)),
     ),

@@ -25,7 +25,7 @@ from ringrift_cluster.api.context import (
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import RecordMatch
@@ -44,6 +44,8 @@ from tests.support.memory_replica import MemoryReplica
 
 CHAMPION = "c1" * 32
 CONFIG = "hex8_2p"
+WORKER_FACTS = msgspec.structs.replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
+JOIN_WORKER = JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", PEER.address, WORKER_FACTS)
 
 
 class DirectHeartbeats:
@@ -79,14 +81,7 @@ def populate_cluster(replica: MemoryReplica) -> None:
     replica.commit_commands(
         ChangeSetting("template/selfplay", settings_codec.encode(Template(argv=("python", "-V")))),
         ChangeSetting(f"config/{CONFIG}", settings_codec.encode(game)),
-        JoinPeer(
-            peer="gpu-1",
-            incarnation=PEER.incarnation,
-            boot_id=PEER.boot_id,
-            role="follower",
-            address="http://10.0.0.4:8770",
-            facts=PEER.facts,
-        ),
+        JOIN_WORKER,
     )
     train_model(replica, 0, CHAMPION)
     replica.commit_commands(PromoteModel(config=CONFIG, model=CHAMPION, previous="", evidence=Evidence(kind="initial")))
@@ -101,27 +96,19 @@ def populate_cluster(replica: MemoryReplica) -> None:
 
 
 @pytest.fixture
-def replica() -> MemoryReplica:
-    made = MemoryReplica()
+def replica(level: int) -> MemoryReplica:
+    made = MemoryReplica(level=level)
     populate_cluster(made)
     return made
 
 
 @pytest.fixture
-def newest(replica: MemoryReplica) -> None:
-    """Upgrade every node to this release and raise the feature level."""
-    facts = msgspec.structs.replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
-    joined = JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", facts)
-    replica.commit_commands(joined, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-
-
-@pytest.fixture
 def works_here(replica: MemoryReplica) -> None:
     """Make this node the only schedulable node."""
-    idle = msgspec.structs.replace(PEER.facts, cpu_slots=0)
+    idle = msgspec.structs.replace(WORKER_FACTS, cpu_slots=0)
     replica.commit_commands(
-        JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", idle),
-        JoinPeer("a", PEER.incarnation, "b0", "voter", "http://10.0.0.1:8770", PEER.facts),
+        msgspec.structs.replace(JOIN_WORKER, facts=idle),
+        JoinPeer("a", PEER.incarnation, "b0", "voter", "http://10.0.0.1:8770", WORKER_FACTS),
     )
 
 

@@ -13,11 +13,12 @@ from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import IdempotentCommand, SignedCommand
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel, RecordAuditEvent
+from statemachine.commands.cluster import PauseCluster, RecordAuditEvent
+from statemachine.commands.work import CancelWork
 from statemachine.replica import NoLeader
 from statemachine.types import Scope
+from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, propose_with_token
-from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.ringrift_cluster.api.test_openapi import KNOWN, encode_example_request
 from tests.support.endpoints import ENDPOINTS, Endpoint
 from tests.support.memory_replica import MemoryReplica
@@ -75,10 +76,18 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
 async def test_no_endpoint_for_operators_does_anything_without_an_event(
     endpoint: Endpoint, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     path = endpoint.template.format(**KNOWN)
     body = encode_example_request(endpoint)
     answer = await auth_client.request(endpoint.method, path, content=body, headers=bearer("admin"))
+    if endpoint.path == "/configs/delete":
+        # The example is a dry run.
+        assert not acts(replica)
+        replica.commit_commands(CancelWork("sp-0"), CancelWork("sp-9"))
+        deletion = {"name": CONFIG, "stop": True}
+        plan = await auth_client.post(path, json={**deletion, "dry_run": True}, headers=bearer("admin"))
+        deletion["confirmation"] = plan.json()["confirmation"]
+        answer = await auth_client.post(path, json=deletion, headers=bearer("admin"))
+        assert answer.json()["deleted"]
     # The removal of a voter is recorded before it is attempted, because leadership may be transferred.
     done = answer.status_code < 300 or endpoint.path == "/admin/voters/remove"
     assert done == (len(acts(replica)) == 1), answer.text

@@ -251,7 +251,7 @@ async def test_refusals_are_counted_each_and_logged_once_a_second(
         assert f'ringrift_auth_refused_total{{reason="{reason}"}} {count}.0' in text
 
 
-@pytest.mark.usefixtures("newest", "guarded")
+@pytest.mark.usefixtures("guarded")
 def test_a_registration_deadline_never_passes_without_a_leader(replica: MemoryReplica) -> None:
     replica.commit_commands(RedeemToken("join", "gpu-1", hash_secret("own-secret")))
     silent_s = 0.0

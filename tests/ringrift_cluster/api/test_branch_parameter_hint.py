@@ -5,8 +5,6 @@ import pytest
 from ringrift_cluster.api.admission.branches import build_branch_specs
 from ringrift_cluster.protocol.branches import BranchStart
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import NEWEST
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from tests.support.state_machine import CONFIG, StateMachineCluster, change_setting
@@ -17,7 +15,6 @@ def test_the_full_path_is_suggested_whether_the_stage_or_its_template_sets_the_p
     plain, training = Stage(template="plain"), Stage(template="train", params={"epochs": "2"})
     cluster = StateMachineCluster()
     cluster.apply(
-        RaiseFeatureLevel(NEWEST),
         change_setting("template/plain", Template(argv=("true",))),
         change_setting(
             "template/train", Template(argv=("train", "{learning_rate}"), defaults={"learning_rate": "0.1"})

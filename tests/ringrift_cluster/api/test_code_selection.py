@@ -39,8 +39,6 @@ from tests.ringrift_cluster.api.guarded import bearer, hash_secret, propose_with
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting, define_project
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 ROOT_DIR = Path(__file__).parents[3]
 #: The built-in placeholders that are plain values. Every other one must be reserved for administrators.
 PLAIN_VALUES = {

@@ -47,10 +47,12 @@ from statemachine.commands.peers import (
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, JobProgress, PeerFacts, Scope
+from tests.ringrift_cluster.api.conftest import JOIN_WORKER
 from tests.ringrift_cluster.api.guarded import bearer, propose_with_token
 from tests.support.memory_replica import MemoryReplica
 
@@ -66,8 +68,8 @@ def test_a_command_that_is_not_listed_is_for_administrators(kind: type[Effect], 
 
 
 OTHERS: list[Command] = [
-    JoinPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts()),
-    JoinEphemeralPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts()),
+    JoinPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
+    JoinEphemeralPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
     LeavePeer("gpu-2", 1),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
     ReportOrphanedStates("gpu-2"),
@@ -116,7 +118,14 @@ def test_each_report_of_a_node_is_tried_for_another_one() -> None:
 async def test_a_node_sends_what_its_agent_sends(auth_client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     newer = replica.machine.state.peers["gpu-1"].incarnation + 1
     own = (
-        JoinPeer("gpu-1", newer, "boot", "follower", "http://10.0.0.4:8770", PeerFacts()),
+        JoinPeer(
+            "gpu-1",
+            newer,
+            JOIN_WORKER.boot_id,
+            "follower",
+            "http://10.0.0.4:8770",
+            PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL),
+        ),
         RecordHeartbeats((Beat("gpu-1", newer),)),
         ClaimWork("c-9", "gpu-1"),
         FailJob("no-such-job", 1, "user", "broken"),
@@ -135,7 +144,7 @@ async def test_a_node_sends_what_its_agent_sends(auth_client: httpx.AsyncClient,
 async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(
     auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    join = JoinPeer("h1", 1, "boot", "ssh", "http://gpu-1:1", PeerFacts())
+    join = JoinPeer("h1", 1, "boot", "ssh", "http://gpu-1:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
     for gateway, status in (("gpu-2", 403), ("gpu-1", 200)):
         host = settings.Host(gateway=gateway, address="10.0.0.9", user="u")
         replica.commit_commands(ChangeSetting("host/h1", settings_codec.encode(host)))
@@ -150,8 +159,10 @@ async def test_only_nodes_with_access_can_report_object_store_contents(
     says = (AddHolder(digest, "store:bucket"), DropHolder(digest, "store:bucket"))
     for command in says:
         assert (await propose_with_token(auth_client, "node", command)).status_code == 403
-    facts = PeerFacts(labels=("store:bucket",))
-    replica.commit_commands(JoinPeer("gpu-1", peer.incarnation + 1, "boot", "follower", "http://10.0.0.4:8770", facts))
+    facts = PeerFacts(labels=("store:bucket",), feature_level=SUPPORTED_FEATURE_LEVEL)
+    replica.commit_commands(
+        JoinPeer("gpu-1", peer.incarnation + 1, peer.boot_id, "follower", "http://10.0.0.4:8770", facts)
+    )
     for command in says:
         assert (await propose_with_token(auth_client, "node", command)).status_code == 200
 

@@ -23,9 +23,9 @@ from statemachine.commands.populations import EndRound
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, StartSearch
 from statemachine.commands.work import AddWork2, AddWork3
+from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, MACHINE_INVENTORY
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
-from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 
 GAMES = {"game_id": "g1", "wins_a": 1, "wins_b": 1}
@@ -45,6 +45,7 @@ ASKS = {
 
 
 @pytest.mark.parametrize("path", ASKS)
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_a_request_that_is_too_early_names_the_level_and_what_was_asked_for(
     client: httpx.AsyncClient, replica: MemoryReplica, path: str
 ) -> None:
@@ -53,10 +54,11 @@ async def test_a_request_that_is_too_early_names_the_level_and_what_was_asked_fo
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
     assert named in answer.json()["detail"]
     assert RAISE_LEVEL in answer.json()["detail"]
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(RaiseFeatureLevel(BASE_LEVEL + 1))
     assert RAISE_LEVEL not in (await client.post(path, json=body)).text
 
 
+@pytest.mark.parametrize("level", [CHAINED_WORK - 1])
 async def test_of_many_items_only_those_that_are_too_early_are_refused(client: httpx.AsyncClient) -> None:
     plain = [{"work_id": f"p{n}", "work_type": "x"} for n in range(2)]
     answer = (await client.post("/work/add", json=[plain[0], CHAINED, plain[1]])).json()
@@ -68,6 +70,7 @@ async def test_of_many_items_only_those_that_are_too_early_are_refused(client: h
     assert RAISE_LEVEL in answer["results"][1]["detail"]
 
 
+@pytest.mark.parametrize("level", [MACHINE_INVENTORY - 1])
 async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx.AsyncClient) -> None:
     body = {"changes": [{"name": "gpu-1", "machine": {"address": "10.0.0.1"}, "expected_version": 0}]}
     (told,) = (await client.post("/fleet/machines", json=body)).json()["results"]
@@ -99,7 +102,7 @@ def test_every_gated_command_has_a_description() -> None:
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     of_agents |= {ReportResume, SaveCheckpoint2}
-    gated = {kind for kind in COMMAND_TYPES if kind.required_level > 1}
+    gated = {kind for kind in COMMAND_TYPES if kind.required_level > BASE_LEVEL}
     described = {kind for kind in COMMAND_TYPES if kind.feature}
     assert gated == described | of_the_leader | of_agents | {AddWork2}
 
@@ -111,6 +114,7 @@ def test_every_gated_command_has_a_description() -> None:
         ("PUT", "/settings/template/t", {"value": {"argv": ["true"], "stop_target": "main"}}),
     ],
 )
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_a_level_that_no_leader_confirms_is_not_the_reason_for_a_refusal(
     client: httpx.AsyncClient, replica: MemoryReplica, method: str, path: str, body: dict[str, object]
 ) -> None:

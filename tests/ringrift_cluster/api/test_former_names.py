@@ -19,8 +19,6 @@ from ringrift_cluster.config.settings_profiles import Profile, encode_profile_co
 from tests.ringrift_cluster.api.refusals import UNKNOWN_PATH
 from tests.support.memory_replica import MemoryReplica
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 NAMES: dict[str, Any] = tomllib.loads(Path(__file__).with_name("former_names.toml").read_text())
 GUIDE = (Path(__file__).parents[3] / "docs" / "reference" / "migrating.md").read_text()
 

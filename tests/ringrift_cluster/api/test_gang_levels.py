@@ -8,6 +8,7 @@ from ringrift_cluster.api.feature_levels import get_feature_level_required_by_co
 from ringrift_cluster.raft.proposals import _validate_commands
 from statemachine.commands import Command, IdempotentCommand, SignedCommand
 from statemachine.commands.searches import StartSearch
+from statemachine.feature_levels import GANGS
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Dimension, Needs
@@ -22,14 +23,14 @@ def commands_with_needs(nodes: int) -> list[Command]:
 
 def test_the_api_and_the_leader_refuse_a_gang_at_level_3() -> None:
     for command in commands_with_needs(nodes=2):
-        assert get_feature_level_required_by_command(command) == 4
-        assert _validate_commands([command], 3) is not None
-        assert _validate_commands([command], 4) is None
-    assert _validate_commands(commands_with_needs(nodes=1), 3) is None
+        assert get_feature_level_required_by_command(command) == GANGS
+        assert _validate_commands([command], GANGS - 1) is not None
+        assert _validate_commands([command], GANGS) is None
+    assert _validate_commands(commands_with_needs(nodes=1), GANGS - 1) is None
 
 
 def test_a_template_needs_level_4_only_with_several_nodes() -> None:
     single, several = (settings_codec.encode(Template(("true",), needs=Needs(gpus=2, nodes=n))) for n in (1, 2))
     assert "nodes" not in single
     with pytest.raises(ValueError, match="nodes"):
-        settings_codec.decode_setting_json("template/t", several, level=3)
+        settings_codec.decode_setting_json("template/t", several, level=GANGS - 1)

@@ -15,8 +15,6 @@ from statemachine.types import Needs
 from statemachine.work.assignment import WORKER_ACTIVE_MS
 from tests.support.memory_replica import MemoryReplica
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 #: Method, path, body, expected status, and text expected in the response.
 REQUESTS: list[tuple[str, str, dict[str, Any] | None, int, str]] = [
     # the queue

@@ -16,8 +16,6 @@ from ringrift_cluster.protocol.problems import MEDIA_TYPE, ProblemDocument
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.endpoints import ENDPOINTS, Endpoint
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 #: Resources of the populated cluster, by path parameter.
 KNOWN = {
     "work_id": "sp-9",

@@ -10,6 +10,7 @@ from ringrift_cluster.api.admission.work import validate_item_against_template
 from ringrift_cluster.projects.stage_layout import iter_unsupported_placeholder_warnings
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.support.state_machine import CONFIG, TEMPLATE, add_work, change_setting, define_game_config, digest_of, given
@@ -19,12 +20,10 @@ SETTING = f"template/{TEMPLATE}"
 
 @pytest.mark.parametrize("name", sorted(templates.LATER))
 def test_a_new_placeholder_needs_a_value_or_its_feature_level(name: str) -> None:
-    level = 5 if name == "opening_seed" else 4
+    level = OPENING_SEEDS if name == "opening_seed" else AUTOMATIC_PLACEHOLDERS
     argv = ("program", f"--value={{{name}}}")
     program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
-    cluster = given(
-        RaiseFeatureLevel(level - 1), change_setting(SETTING, program), change_setting("template/other", with_default)
-    )
+    cluster = given(change_setting(SETTING, program), change_setting("template/other", with_default), level=level - 1)
     assert name in validate_item_against_template(cluster.state, add_work("w"))
     assert not validate_item_against_template(cluster.state, add_work("w", params={name: "1"}))
     assert not validate_item_against_template(cluster.state, add_work("w", template="other"))
@@ -40,12 +39,12 @@ def test_a_new_placeholder_needs_a_value_or_its_feature_level(name: str) -> None
 def test_a_code_version_plays_only_at_level_4() -> None:
     digest = digest_of("code")
     cluster = given(
-        RaiseFeatureLevel(3),
         change_setting("project/engine", ProjectVersions((ProjectVersion(digest),), digest)),
         change_setting(SETTING, Template(("match", "{tree_a}", "{tree_b}"), project="engine")),
         define_game_config(),
+        level=AUTOMATIC_PLACEHOLDERS - 1,
     )
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"])
-    cluster.apply_steps(RaiseFeatureLevel(4))
+    cluster.apply_steps(RaiseFeatureLevel(AUTOMATIC_PLACEHOLDERS))
     assert PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"]) == [f"build:{digest[:12]}"]

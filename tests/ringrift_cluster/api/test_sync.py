@@ -10,6 +10,7 @@ from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CHAMPION
 from tests.support.memory_replica import MemoryReplica
@@ -21,9 +22,9 @@ S3 = "store:bucket/ours"
 @pytest.fixture(autouse=True)
 def files(replica: MemoryReplica) -> None:
     """Add two files on node `w`, a bucket, and a storage node with a quota and a suspect copy of one file."""
-    storage = PeerFacts(labels=("storage", S3), store_bytes=10_000)
+    storage = PeerFacts(labels=("storage", S3), store_bytes=10_000, feature_level=SUPPORTED_FEATURE_LEVEL)
     replica.commit_commands(
-        JoinPeer("w", 1, "boot-w", "follower", "http://w:8770", PeerFacts()),
+        JoinPeer("w", 1, "boot-w", "follower", "http://w:8770", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
         JoinPeer("s", 1, "boot-s", "follower", "http://s:8770", storage),
         RegisterArtifact(X, 500, "games", "hex8_2p", "w", {"games": 50}),
         RegisterArtifact(Y, 70, "notes", "", "w"),
@@ -140,7 +141,7 @@ async def test_a_node_with_access_to_the_bucket_gets_a_file_for_whoever_asks(
     services.files.start_fetch = restore
     elsewhere = await client.get(f"/artifacts/{Y}")
     assert (elsewhere.status_code, asked) == (404, [])
-    facts = PeerFacts(labels=(S3,))
+    facts = PeerFacts(labels=(S3,), feature_level=SUPPORTED_FEATURE_LEVEL)
     replica.commit_commands(JoinPeer("a", 1, "boot-a", "voter", "http://a:8770", facts))
     answer = await client.get(f"/artifacts/{Y}")
     assert (answer.status_code, answer.json()["code"], asked) == (503, "saturated", [Y])

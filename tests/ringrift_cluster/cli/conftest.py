@@ -13,8 +13,8 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.replication.server import ReplicationApp
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter, build_services
@@ -30,12 +30,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Services,
 
 
 @pytest.fixture
-def voter(tmp_path: Path, server: tuple[Services, str]) -> FakeVoter:
-    voter = FakeVoter("a", tmp_path)
-    voter.commit_commands(
-        RaiseFeatureLevel(2),
-        JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0"),))),
-    )
+def voter(tmp_path: Path, server: tuple[Services, str], level: int) -> FakeVoter:
+    voter = FakeVoter("a", tmp_path, level=level)
+    facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0"),), feature_level=SUPPORTED_FEATURE_LEVEL)
+    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts))
     services = server[0]
     services.replica, services.heartbeats, services.files.logs = voter, voter, JobLogReader(tmp_path)
     services.links.feed = ReplicationApp(voter)

@@ -18,12 +18,10 @@ from ringrift_cluster.cli.core.context import format_connection_error_hint
 from ringrift_cluster.client import Problem, Unreachable
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import MatchResult, Tally
-from tests.ringrift_cluster.cli.calls import UPGRADED, runner
+from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
@@ -251,13 +249,10 @@ MAKERS |= {("tests", "start")}
     ],
     ids=str,
 )
-def test_unknown_config_error_lists_existing_configs(
-    path: tuple[str, ...], option: Any, cli: Any, url: str, voter: FakeVoter
-) -> None:
+def test_unknown_config_error_lists_existing_configs(path: tuple[str, ...], option: Any, cli: Any, url: str) -> None:
     asked = ["--config"] if option.param_type_name == "option" else []
     if path == ("jobs", "cancel"):
         asked.insert(0, "--yes")
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "seed", "demo")
     cli("work", "add", "selfplay", "--config", "hex8_3p", "--force")
     assert cli(*path, *asked, "hex8_3p")

@@ -12,11 +12,9 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import job_actions
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.client import Client
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RunCommand
-from statemachine.types import MatchResult, PeerFacts, Tally
+from statemachine.types import MatchResult, Tally
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -79,8 +77,7 @@ def test_several_jobs_are_cancelled_and_retried(cli: Any, voter: FakeVoter, url:
 
 
 def test_a_general_filter_does_not_run_a_command_again(cli: Any, voter: FakeVoter, url: str) -> None:
-    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", PeerFacts(feature_level=5)))
-    voter.commit_commands(RaiseFeatureLevel(5), RunCommand("r", ("prog",), 1_000), CancelWork("r"))
+    voter.commit_commands(RunCommand("r", ("prog",), 1_000), CancelWork("r"))
     with Client(url) as client:
         cli("jobs", "retry", "--status", "cancelled")
         assert client.work("r").work.status == "cancelled"

@@ -58,7 +58,7 @@ def test_an_item_goes_from_the_queue_to_its_end_by_a_blocking_client(url: str, v
         cluster.work_cancel("o1", "no longer wanted")
         assert cluster.work_retry("o1").result == "pending"
         kinds = [event.kind for event in cluster.events()]
-        assert kinds[0] == "WorkQueued"
+        assert kinds[:2] == ["FeatureLevelRaised", "WorkQueued"]
         assert "WorkCompleted" in kinds
         dump = cluster.dump("work")
         assert (dump.index, dump.digest) == (voter.machine.index, voter.machine.chain.hex())
@@ -69,7 +69,8 @@ def test_a_request_may_be_made_while_a_stream_is_read(url: str) -> None:
     with Client(url) as cluster:
         for name in ("w0", "w1", "w2"):
             cluster.work_add(NewWork(work_type="x", work_id=name))
-        assert [cluster.work(event.key).work.status for event in cluster.events()] == ["pending"] * 3
+        events = cluster.events(kinds=["WorkQueued"])
+        assert [cluster.work(event.key).work.status for event in events] == ["pending"] * 3
         assert cluster.work("w0").work.status == "pending"
 
 
@@ -167,14 +168,14 @@ async def test_async_client_behaves_like_the_blocking_client(url: str) -> None:
         assert {f.work.status for f in found} == {"pending"}
         with pytest.raises(NotFound):
             await cluster.work("w2")
-        assert [event.key async for event in cluster.events()] == ["w1"]
+        assert [event.key async for event in cluster.events()] == ["cluster", "w1"]
 
 
 async def test_events_are_followed_as_they_happen(url: str) -> None:
     async with AsyncClient(url) as cluster, asyncio.timeout(20):
         await cluster.work_add(NewWork(work_type="x", work_id="w0"))
         seen = []
-        async for event in cluster.events(follow=True):
+        async for event in cluster.events(follow=True, kinds=["WorkQueued"]):
             seen.append(event.key)
             if len(seen) == 3:
                 break

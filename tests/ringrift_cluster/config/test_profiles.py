@@ -16,6 +16,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done, Rejected
+from statemachine.feature_levels import BASE_LEVEL, LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.settings import codec
@@ -32,7 +33,9 @@ PROGRAMS = {
 PROFILES = list(settings_profiles.Profile)
 
 
-def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str, AddWork, Template]]:
+def stages(
+    profile: settings_profiles.Profile, level: int = SUPPORTED_FEATURE_LEVEL
+) -> list[tuple[str, AddWork, Template]]:
     """Return one work item and its template for each stage of each config, as the policies would create them."""
     # Decode the settings as a cluster does, because those of an earlier level have types without the later fields.
     made = {
@@ -88,7 +91,7 @@ def argv(work: AddWork, template: Template, folder: Path) -> list[str]:
 def test_applying_a_profile_twice_keeps_existing_settings(profile: settings_profiles.Profile) -> None:
     machine = StateMachine()
     commands = settings_profiles.encode_profile_commands(profile)
-    machine.apply(1, 1, encode_entry(1, 0, [encode_command(RaiseFeatureLevel(2))]))
+    machine.apply(1, 1, encode_entry(1, 0, [encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))]))
     first = machine.apply(2, 1, encode_entry(1, 0, commands))
     again = machine.apply(3, 1, encode_entry(1, 1, commands))
     assert all(isinstance(result, Done) for result in first)
@@ -109,14 +112,14 @@ def test_every_program_understands_the_arguments_of_its_stage(
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-@pytest.mark.parametrize("level", [1, 2, 3])
+@pytest.mark.parametrize("level", range(BASE_LEVEL, SUPPORTED_FEATURE_LEVEL + 1))
 def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
     profile: settings_profiles.Profile, level: int, tmp_path: Path
 ) -> None:
     words = {word for _, work, template in stages(profile, level) for word in argv(work, template, tmp_path)}
     new = {"--lines", "--policy-temperature"}
     assert "--config" in words
-    assert words & new == (new if level == 3 else set())
+    assert words & new == (new if level >= LINE_FEATURES else set())
 
 
 def test_demo_trains_three_games_and_evaluates_with_at_least_100_games() -> None:

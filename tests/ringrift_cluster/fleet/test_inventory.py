@@ -4,7 +4,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.protocol.fleet import MachineView
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.settings import Machine, Rented
 from tests.support.state_machine import change_setting, given, join_node
@@ -48,7 +47,6 @@ def test_inventory_is_compared_with_running_nodes():
     }
     moved = replace(join_node("by-address"), address="http://10.0.0.9:8770")
     cluster = given(
-        RaiseFeatureLevel(2),
         *(change_setting(f"machine/{name}", machine) for name, machine in machines.items()),
         *(
             join_node("up"),

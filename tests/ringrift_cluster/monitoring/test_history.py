@@ -22,6 +22,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.evaluation.elo import find_champion_ranking
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
@@ -70,7 +71,9 @@ def test_a_week_is_kept_and_less_when_it_needs_too_much_room(tmp_path: Path) -> 
 def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
     cluster = StateMachineCluster()
     for name, load in (("new", MachineLoad(40, 2**30)), ("old", None)):
-        cluster.apply(JoinPeer(name, 1, "boot", "follower", f"http://{name}:1", PeerFacts()))
+        cluster.apply(
+            JoinPeer(name, 1, "boot", "follower", f"http://{name}:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+        )
         cluster.apply(RecordHeartbeats((Beat(name, 1, load=load),)))
     found = collect_state_metrics(cluster.state)
     assert (found["node/new/cpu_busy"], found["node/new/memory_free"]) == (40, 2**30)

@@ -9,7 +9,7 @@ from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, find_late_work
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.query_results import Alarm
@@ -62,7 +62,6 @@ def busy(*steps: Step, slots: int = 1) -> StateMachineCluster:
     """Return a cluster whose node runs selfplay for the next training job while a rating item waits."""
     play = add_work("s", config=CONFIG, priority=50), assign_work("s", "a"), start_job("s")
     return given(
-        RaiseFeatureLevel(2),
         define_game_config(),
         define_template(),
         join_node("a", slots=slots),
@@ -154,16 +153,22 @@ def test_the_first_of_each_config_is_looked_at() -> None:
 
 
 def test_an_item_that_waits_for_another_hides_none_that_stands_behind_it() -> None:
-    cluster = given(
+    full_node = (
         define_template(),
-        join_node("a", slots=0),
-        add_work("first", depends_on=("nobody",), priority=90),
+        join_node("a", slots=1),
+        add_work("running", "export"),
+        assign_work("running", "a"),
+        start_job("running"),
+    )
+    cluster = given(
+        *full_node,
+        add_work("first", depends_on=("running",), priority=90),
         add_work("behind"),
     )
     (alarm,) = late(cluster)
     assert ("behind" in alarm.sentence, [r.code for r in alarm.reasons]) == (True, ["slots"])
-    waiting = [add_work(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
-    assert late(given(define_template(), join_node("a", slots=0), *waiting, add_work("behind"))) == ()
+    waiting = [add_work(f"w{n}", depends_on=("running",), priority=90) for n in range(MAX_ITEMS)]
+    assert late(given(*full_node, *waiting, add_work("behind"))) == ()
 
 
 def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:

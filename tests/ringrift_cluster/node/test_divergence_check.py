@@ -39,7 +39,7 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
         leader.commit([PAUSE])
         for n, voter in enumerate(voters.values()):
             if not behind:
-                voter.take(2, encode_entry(1, 50, [PAUSE if n < strays else RESUME]))
+                voter.take(voter.machine.index + 1, encode_entry(1, 50, [PAUSE if n < strays else RESUME]))
         network = FakeNetwork()
         network.down.update(down)
         for name, voter in voters.items():
@@ -63,7 +63,7 @@ def test_identical_voters_report_no_divergence(tmp_path: Path) -> None:
 def test_the_one_voter_with_another_state_stops_and_the_others_go_on(tmp_path: Path) -> None:
     first, second, third = compared(tmp_path, strays=1)
     assert len(first) == 1
-    assert mentions(first[0], 2, "b", "c", "voters remove")
+    assert mentions(first[0], 3, "b", "c", "voters remove")
     assert second == third == []
 
 

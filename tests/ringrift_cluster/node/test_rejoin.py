@@ -13,7 +13,6 @@ from ringrift_cluster.node import credentials, rejoin
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.security.secret_text import hash_secret
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.types import Scope
 from tests.support.fake_voters import FakeVoterGroup
@@ -29,7 +28,6 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
     monkeypatch.setattr(rejoin, "CHECK_INTERVAL_S", 0.001)
     cluster = FakeVoterGroup(tmp_path, token="root-token-of-this-cluster")
     urls = {"a": cluster.urls["a"]}
-    cluster.leader.commit_commands(RaiseFeatureLevel(2))
     (tmp_path / "node-token").write_text(NEWER_TOKEN)
     config = load_node_config({"node_id": "n", "cluster": "a=a:8770", "data_dir": tmp_path, "join_token": JOIN_TOKEN})
     auth = credentials.NodeAuth("n", None, NEWER_TOKEN, urls.values())

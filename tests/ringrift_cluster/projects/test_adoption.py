@@ -20,7 +20,7 @@ from ringrift_cluster.projects import manifest, setting_changes, wizard
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.stage_trials import check_options_against_help, run_stage_trials
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import CODE_VERSIONS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.settings.templates import Template
@@ -322,9 +322,8 @@ def test_every_shipped_template_can_be_placed() -> None:
 
 
 @pytest.fixture
-def voter(tmp_path: Path) -> Iterator[tuple[FakeVoter, str]]:
-    made = FakeVoter("a", tmp_path / "voter")
-    made.commit_commands(RaiseFeatureLevel(2))
+def voter(tmp_path: Path, level: int) -> Iterator[tuple[FakeVoter, str]]:
+    made = FakeVoter("a", tmp_path / "voter", level=level)
     with serve_app(create_app(build_services(made, {"a": "http://127.0.0.1:1"}))) as url:
         yield made, url
 
@@ -374,8 +373,9 @@ def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, vot
     assert replica.machine.state.configs()["hex8_2p"].gate.baselines == ()
 
 
+@pytest.mark.parametrize("level", [CODE_VERSIONS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
-    checkout: Path, tmp_path: Path, voter: tuple[FakeVoter, str]
+    checkout: Path, tmp_path: Path, voter: tuple[FakeVoter, str], level: int
 ) -> None:
     replica, url = voter
     other = tmp_path / "other" / checkout.name
@@ -388,7 +388,9 @@ def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
     adopted(url, str(checkout), *words)
     state = replica.machine.state
     for key, where in (("hex8_2p", checkout), ("square8_2p", other)):
-        assert state.template(state.configs()[key].selfplay.stage.template).tree == str(where)
+        template = state.template(state.configs()[key].selfplay.stage.template)
+        directory = state.project(template.project).checkout if level >= CODE_VERSIONS else template.tree
+        assert directory == str(where)
     assert len([name for name in state.settings if name.startswith("template/")]) == 10
 
 
@@ -427,7 +429,6 @@ def test_stages_that_are_new_in_the_file_reach_a_config_that_somebody_has_change
     checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
-    replica.commit_commands(RaiseFeatureLevel(3))
     words = (str(checkout), "--python", sys.executable, "--no-try")
     export = FILE[FILE.index("[export]") : FILE.index("[training]")]
     (checkout / manifest.FILE).write_text(FILE.replace(export, "").replace("{data:.npz}", "{each:games}"))
@@ -466,6 +467,7 @@ def test_a_new_step_leaves_the_others_as_somebody_has_set_them() -> None:
     assert msgspec.json.decode(grown.value, type=GameConfig).steps == (export, again, own)
 
 
+@pytest.mark.parametrize("level", [CODE_VERSIONS - 1])
 def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
     checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
@@ -478,6 +480,13 @@ def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
     assert state.configs() == {}
     assert state.template("checkout-evaluation") is not None
     assert state.template("checkout-selfplay") is None
+
+
+def test_no_setting_is_written_when_a_stage_fails(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
+    replica, url = voter
+    (checkout / "play.py").write_text("raise SystemExit('no board')")
+    assert "no board" in adopted(url, str(checkout), "--python", sys.executable, code=1)
+    assert not replica.machine.state.settings
 
 
 def test_somebody_who_has_no_file_is_asked_for_the_stages(

@@ -17,6 +17,7 @@ from ringrift_cluster.projects.passed_trials import PREFIX, TrialResultCache
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
 from ringrift_cluster.projects.trial_files import TrialOutputFile, build_output_warnings
+from statemachine.feature_levels import GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
 
@@ -174,11 +175,11 @@ def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, 
     programs = dict.fromkeys(("initial", "selfplay", "shuffle"), Template(("program",)))
     programs["training"] = Template(("train", data))
     programs["evaluation"] = Template(("match",), outputs=(OutputRule("*", kind),))
-    warnings = "".join(stage_layout.build_feature_level_notes(programs, 3, ()))
+    warnings = "".join(stage_layout.build_feature_level_notes(programs, MULTIPLE_OUTPUT_INPUTS - 1, ()))
     assert [name for name in programs if f"[{name}]" in warnings] == stages
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [GAME_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Path, level: int) -> None:
     project = load(tmp_path, FILE)
     programs = {stage.name: stage.program for stage in project.stages}
@@ -188,4 +189,4 @@ def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Pat
         *stage_layout.build_feature_level_notes(programs, level, ["games"]),
     ]
     (note,) = [note for note in notes if "[evaluation]" in note]
-    assert note.startswith("warning") == (level < 4)
+    assert note.startswith("warning") == (level < GAME_RECORDS)

@@ -14,6 +14,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import build_header, freeze_state, read_header, write
@@ -135,13 +136,13 @@ async def test_follower_reaches_the_index_of_a_no_op(tmp_path: Path) -> None:
 async def test_a_newer_feature_level_turns_an_older_release_read_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", 0)
+    monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", SUPPORTED_FEATURE_LEVEL - 1)
     cluster = FakeVoterGroup(tmp_path)
     cluster.leader.commit([encode_add_work("w1")])
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         said = replica.status().read_only or ""
-        assert mentions(said, 1, "f1", 0)
+        assert mentions(said, SUPPORTED_FEATURE_LEVEL, "f1", SUPPORTED_FEATURE_LEVEL - 1)
         with pytest.raises(ReadOnly, match=build_mention_pattern(said)):
             await replica.propose([encode_add_work("w2")])
         assert (await replica.read(lambda s: list(s.work), consistency=Consistency.LINEARIZABLE)).value == ["w1"]
@@ -152,7 +153,7 @@ async def test_a_newer_feature_level_turns_an_older_release_read_only(
 async def test_unreadable_newer_entry_stalls_the_follower_but_allows_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", 0)
+    monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", SUPPORTED_FEATURE_LEVEL - 1)
     cluster = FakeVoterGroup(tmp_path)
     cluster.leader.commit([encode_add_work("w1")])
     async with run_follower(cluster, tmp_path / "f") as replica:
@@ -204,18 +205,15 @@ def _index_in(file: Path) -> int:
         return read_header(source).index
 
 
-async def test_a_cluster_whose_level_was_raised_is_followed_by_a_release_that_supports_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_cluster_whose_level_was_raised_is_followed_by_a_release_that_supports_it(tmp_path: Path) -> None:
     cluster = FakeVoterGroup(tmp_path)
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         assert replica.status().read_only is None
-        monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", 1)
-        (result,) = cluster.leader.commit([encode_command(RaiseFeatureLevel(2))]).results
+        (result,) = cluster.leader.commit([encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL + 1))]).results
         assert isinstance(result, Done)
         await wait_until_caught_up(replica, cluster)
-        assert mentions(replica.status().read_only, 2, 1)
+        assert mentions(replica.status().read_only, SUPPORTED_FEATURE_LEVEL + 1, SUPPORTED_FEATURE_LEVEL)
 
 
 async def test_fresh_read_is_refused_when_the_last_contact_is_too_old(tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> Non
         task = asyncio.create_task(replica.propose([encode_add_work("w1")]))
         await wait_within_deadline(lambda: sum(r.url.path == "/propose" for r in cluster.net.requests) >= 3)
         cluster.leader.proposal_error = None
-        assert (await task).index > 0
+        assert (await task).index == cluster.leader.machine.index
         cluster.leader.proposal_error = NoLeader("an election is on")
         with pytest.raises(NoLeader, match="an election is on"):
             await replica.propose([encode_add_work("w2")], timeout_s=0.2)
@@ -83,7 +83,7 @@ async def test_follower_needs_an_authorized_token_to_follow_or_propose(tmp_path:
         assert replica.status().halted is None
     async with run_follower(cluster, tmp_path / "f2", token="right") as replica:
         await wait_until_caught_up(replica, cluster)
-        assert (await replica.propose([encode_add_work("w1")])).index > 0
+        assert (await replica.propose([encode_add_work("w1")])).index == cluster.leader.machine.index
 
 
 async def test_forwarded_requests_use_the_callers_token(tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ async def test_forwarded_requests_use_the_callers_token(tmp_path: Path) -> None:
         with pytest.raises(ReadOnly, match=build_mention_pattern(401)):
             await replica.propose([encode_add_work("w1")])
         caller_authorization.set("")
-        assert (await replica.propose([encode_add_work("w1")])).index > 0
+        assert (await replica.propose([encode_add_work("w1")])).index == cluster.leader.machine.index
 
 
 async def test_a_linearizable_read_waits_for_a_barrier_through_the_log(tmp_path: Path) -> None:
@@ -116,7 +116,8 @@ async def test_a_view_that_is_not_there_yet_is_waited_for_and_then_refused(tmp_p
     cluster.leader.commit([encode_add_work("w1")])
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
-        task = asyncio.create_task(replica.read(lambda s: len(s.work), at_least=2, wait_s=DEADLINE_S))
+        next_index = cluster.leader.machine.index + 1
+        task = asyncio.create_task(replica.read(lambda s: len(s.work), at_least=next_index, wait_s=DEADLINE_S))
         cluster.leader.commit([encode_add_work("w2")])
         assert (await task).value == 2
         with pytest.raises(Stale, match=build_mention_pattern(99)):
@@ -148,8 +149,9 @@ async def test_heartbeats_reach_any_voter_and_return_the_index(tmp_path: Path) -
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         cluster.net.take_down(replica.voters.current_voter)
+        start_index = cluster.leader.machine.index
         index = await replica.record(Beat("f1", 7))
-        assert index == cluster.leader.machine.index or index > 0
+        assert index == start_index + 1
         assert [b.incarnation for v in cluster.voters.values() for b in v.beats] == [7]
         cluster.net.take_down(*cluster.urls)
         with pytest.raises(NoLeader):

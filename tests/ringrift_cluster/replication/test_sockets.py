@@ -52,16 +52,17 @@ async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: P
     async with served(build_services(voter, {})) as port, httpx.AsyncClient() as http:
         url = f"http://127.0.0.1:{port}{protocol.ENTRIES}"
         for life in range(2):
+            last_index = voter.machine.index
             found: list[int] = []
             messages = protocol.MessageDecoder()
             async with http.stream("GET", url, params=query(seconds=0.5)) as response:
                 assert response.headers["transfer-encoding"] == "chunked"
                 async for chunk in response.aiter_raw():
                     found += [frame.index for batch in messages.decode_batches(chunk) for frame in batch.frames]
-                    if found == list(range(1, life + 2)):
+                    if found == list(range(1, last_index + 1)):
                         voter.commit([encode_add_work(f"x{life}")])
             assert not messages.has_partial_frame
-            assert found == list(range(1, life + 3))
+            assert found == list(range(1, last_index + 2))
         (pool,) = http._transport._pool.connections  # type: ignore[attr-defined]
         assert pool.is_idle()
 
@@ -84,8 +85,9 @@ async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: 
                 voter.commit([encode_add_work(f"w{n}")])
             async for chunk in response.aiter_raw():
                 count += sum(len(batch.frames) for batch in messages.decode_batches(chunk))
-                if count == 4_000:
+                if count == voter.machine.index:
                     break
+            assert count == voter.machine.index
             # The other readers received all entries while this reader was stalled. It is then disconnected.
             async with asyncio.timeout(10):
                 while router.streams > 1:  # type: ignore[union-attr]

@@ -31,7 +31,7 @@ async def test_a_follower_starts_from_a_snapshot_and_streams_what_comes_after(tm
         await wait_until_caught_up(replica, cluster)
         read = await replica.read(lambda state: sorted(state.work))
         assert read.value == ["after", "before"]
-        assert read.index == 2
+        assert read.index == cluster.leader.machine.index
         status = replica.status()
         assert (status.role, status.leader_id, status.cluster_id) == ("follower", "a", "memory")
         assert status.voters == ("a", "b", "c")

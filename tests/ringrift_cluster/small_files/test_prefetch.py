@@ -13,9 +13,8 @@ import pytest
 from executors.agent.artifacts.prefetch import list_configs_to_prefetch
 from executors.machine.disk_floor import FreeSpaceThreshold
 from statemachine.commands.artifacts import AddGames
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Needs
 from tests.support import state_machine as sm
@@ -34,9 +33,7 @@ def define_config(needs: Needs, window_games: int = 100, **fields: Any) -> Chang
 
 def create_cluster(config: ChangeSetting) -> StateMachineCluster:
     nodes = sm.join_node("a"), sm.join_node("b", gpus=1), sm.join_node("c")
-    return sm.given(
-        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), sm.define_template(), config, *nodes, *sm.play_games("g")
-    )
+    return sm.given(sm.define_template(), config, *nodes, *sm.play_games("g"))
 
 
 def train_on(cluster: StateMachineCluster, node: str) -> str:
@@ -101,7 +98,7 @@ def add_games(node: StorageNode, count: int) -> list[str]:
 
 def add_trainer(site: StorageSite, quota_bytes: int = 0, window_games: int = 100) -> StorageNode:
     config = define_config(Needs(cpu_slots=0, peers=("trainer",)), window_games)
-    site.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), sm.define_template(), config)
+    site.cluster.apply_commands(sm.define_template(), config)
     return site.node("trainer", quota_bytes=quota_bytes, options=OPTIONS)
 
 

@@ -14,12 +14,12 @@ from selenium.webdriver.chrome.service import Service
 
 from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     guarded,
-    newest,
     orders,
     replica,
     services,
     works_here,
 )
+from tests.ringrift_cluster.conftest import level  # noqa: F401 - a fixture
 from tests.system.dashboard.page import Page
 
 #: In order of preference. The headless shell draws no window and is twice as fast.

@@ -13,6 +13,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.http_server import serve_app
@@ -53,7 +54,14 @@ def url(
 ) -> Iterator[str]:
     """Provide the URL of a proxy that serves the node under a path prefix and merges repeated slashes."""
     replica.commit_commands(
-        JoinPeer(LONG, 1, "b", "follower", "http://10.0.0.9:8770", PeerFacts(hostname=LONG, cpu_slots=4)),
+        JoinPeer(
+            LONG,
+            1,
+            "b",
+            "follower",
+            "http://10.0.0.9:8770",
+            PeerFacts(hostname=LONG, cpu_slots=4, feature_level=SUPPORTED_FEATURE_LEVEL),
+        ),
         DrainPeer(peer=LONG, drain=True, reason=MARKUP),
         AddWork(work=f"selfplay-{LONG}", work_type="selfplay", config=MARKUP[:64], priority=90),
     )

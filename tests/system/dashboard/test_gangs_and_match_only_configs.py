@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
-from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
 from tests.support.http_server import serve_app
@@ -22,9 +21,7 @@ pytestmark = pytest.mark.long("test-dashboard")
 
 @pytest.fixture
 def url(page: Page, tmp_path: Path) -> Iterator[str]:
-    cluster = given(
-        RaiseFeatureLevel(4), join_gang_node("a"), join_gang_node("b"), add_gang_work("w"), assign_gang("w", "a", "b")
-    )
+    cluster = given(join_gang_node("a"), join_gang_node("b"), add_gang_work("w"), assign_gang("w", "a", "b"))
     start_gang(cluster, "w")
     cluster.apply_steps(define_game_config())
     config = replace(cluster.state.configs()[CONFIG], enabled=False, evaluation_only=True)

@@ -14,6 +14,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
@@ -27,7 +28,14 @@ def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, repli
     node_id = replica.status().node_id
     gpu = Gpu("GPU-7", "L4", 24 * GIB)
     replica.commit_commands(
-        JoinPeer(node_id, 1, "boot", "voter", "http://here:1", PeerFacts(cpu_slots=4, gpus=(gpu,))),
+        JoinPeer(
+            node_id,
+            1,
+            "boot",
+            "voter",
+            "http://here:1",
+            PeerFacts(cpu_slots=4, gpus=(gpu,), feature_level=SUPPORTED_FEATURE_LEVEL),
+        ),
         AddWork(work="big", work_type="training", config="hex8_2p", template="selfplay", needs=Needs(gpus=1)),
         PlaceWork("big", node_id, 1, gpus=(gpu.uuid,)),
     )

@@ -10,6 +10,7 @@ from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.http_server import serve_app
@@ -33,7 +34,9 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     page: Page, url: str, services: Services, replica: MemoryReplica
 ) -> None:
     node_id = replica.status().node_id
-    replica.commit_commands(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
+    replica.commit_commands(
+        JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+    )
     replica.commit_commands(start_training_job(replica.commit_commands, CONFIG, 6, node_id))
     finish_command = start_training_job(replica.commit_commands, CONFIG, 7, node_id)
     report_losses(services, 6, range(40))

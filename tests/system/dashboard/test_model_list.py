@@ -24,7 +24,7 @@ from tests.support.state_machine import build_pair_result
 from tests.system.dashboard.page import DIALOG, Page
 from tests.system.dashboard.test_models import train_model
 
-pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("newest")]
+pytestmark = pytest.mark.long("test-dashboard")
 
 G3, G4, IMPORTED, DELETED = "a3" * 32, "a4" * 32, "b5" * 32, "b6" * 32
 #: Returns the Elo values at the ends of each bar, as a reader takes them from the axis. An arrow is null.

@@ -21,8 +21,6 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 from tests.system.dashboard.page import DIALOG, Page
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 
 @pytest.fixture
 def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -> Iterator[str]:

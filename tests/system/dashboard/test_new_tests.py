@@ -25,7 +25,7 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import DIALOG, Page, numbers
 
-pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("newest")]
+pytestmark = pytest.mark.long("test-dashboard")
 
 OLD, NEW = ProjectVersion("0a" * 32, commit="a1" * 20), ProjectVersion("0b" * 32, commit="b2" * 20)
 MARKUP = "<b>bold</b>"

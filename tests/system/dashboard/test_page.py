@@ -15,15 +15,13 @@ from selenium import webdriver
 from executors.jobs.job_dir import JobDir
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
-from statemachine.commands.peers import DrainPeer, JoinPeer
+from statemachine.commands.peers import DrainPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.types import Evidence, PeerFacts, Scope
+from statemachine.types import Evidence, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG, train_model
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
@@ -282,7 +280,6 @@ def test_token_is_requested_and_forbidden_actions_are_hidden(
         assert not page.count('a[href^="#drain/"]')
 
 
-@pytest.mark.usefixtures("newest")
 def test_tournaments_ab_tests_and_searches_are_listed(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait_until_loaded()
@@ -316,11 +313,7 @@ def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, r
 
 @pytest.mark.long("test-dashboard")
 def test_an_alert_is_dismissed_without_a_reason(page: Page, url: str, replica: MemoryReplica) -> None:
-    for peer in list(replica.live_state().peers.values()):
-        facts = PeerFacts(cpu_slots=4, feature_level=SUPPORTED_FEATURE_LEVEL)
-        replica.commit_commands(JoinPeer(peer.peer, peer.incarnation + 1, "boot", peer.role, peer.address, facts))
     replica.commit_commands(
-        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL),
         AddWork("broken", "report", max_attempts=1),
         ClaimWork("claim-broken", "worker", ("report",)),
     )

@@ -25,7 +25,7 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import Page
 
-pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("newest", "works_here")]
+pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("works_here")]
 
 PGN = '[White "Réti"]\n[Result "0-1"]\n\n1. f3 e5 2. g4 Qh4# 0-1\n\n[White "<b>"]\n[Result "*"]\n\n1. d4 Nf6 *\n'
 #: A game in the format of the starter project.

@@ -19,7 +19,7 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 from tests.system.dashboard.page import Page
 
-pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("newest")]
+pytestmark = pytest.mark.long("test-dashboard")
 
 BUILD_LOG = "search.c:12: <b>error</b>\nmake: *** Error 1"
 

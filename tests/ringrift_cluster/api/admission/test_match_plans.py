@@ -27,8 +27,6 @@ from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 
-pytestmark = pytest.mark.usefixtures("newest")
-
 FIRST, SECOND = f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only"
 
 
@@ -265,7 +263,7 @@ OLD, NEW = ProjectVersion("a" * 64, commit="1a2b3c4d5e6f7081"), ProjectVersion("
 
 
 @pytest.fixture
-def project(newest: None, replica: MemoryReplica) -> None:
+def project(replica: MemoryReplica) -> None:
     """Give the config a project program that can play against humans."""
     config = replica.machine.state.config(CONFIG)
     assert config is not None

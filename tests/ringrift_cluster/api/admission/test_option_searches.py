@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.searches import SearchStart, SearchState
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartOptionSearch, StartSearch
 from statemachine.errors import Done
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import OPTION_SEARCHES, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -173,8 +173,8 @@ def test_a_referee_without_options_and_an_old_cluster_are_refused() -> None:
     fleet.apply(change_setting("template/referee", replace(REFEREE, argv=("referee", "{tc}"))))
     with pytest.raises(Problem, match="options_a"):
         fleet.build_command()
-    with pytest.raises(Problem, match="level 5"):
-        EngineFleet(level=4).build_command()
+    with pytest.raises(Problem, match=f"level {OPTION_SEARCHES}"):
+        EngineFleet(level=OPTION_SEARCHES - 1).build_command()
 
 
 def test_an_engine_can_have_128_options() -> None:

@@ -7,20 +7,13 @@ from typing import Any
 import httpx
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.refusals import assert_refused
-from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import TEMPLATE, change_setting, define_game_config
 
 SUMMARY = "loss (?P<loss>[0-9]+)"
 RANGE = {"low": 1, "high": 99}
-
-
-@pytest.fixture(autouse=True)
-def level(replica: MemoryReplica) -> None:
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
 
 
 def build_request(dimensions: str, params: dict[str, str], **fields: Any) -> dict[str, Any]:

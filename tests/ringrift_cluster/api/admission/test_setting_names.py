@@ -9,8 +9,9 @@ import httpx
 import pytest
 
 from ringrift_cluster.controllers.manager import POLICIES
-from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import CONTROLLER_SETTING_REMOVAL, SUPPORTED_FEATURE_LEVEL
 from tests.support.memory_replica import MemoryReplica
 
 OFF = {"enabled": False}
@@ -60,8 +61,9 @@ async def test_work_types_of_users_are_accepted(client: httpx.AsyncClient, repli
     assert (await put(client, "timing", {"timeout_ms": dict.fromkeys(types, 5)})).is_success
 
 
+@pytest.mark.parametrize("level", [CONTROLLER_SETTING_REMOVAL - 1])
 async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_removed(
-    client: httpx.AsyncClient, replica: MemoryReplica, request: pytest.FixtureRequest
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     async def remove(name: str) -> int:
         return (await client.post("/settings/remove", json={"name": name})).status_code
@@ -70,7 +72,7 @@ async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_remove
     replica.commit_commands(ChangeSetting(name, '{"enabled": false}'))
     assert (await client.get(f"/settings/{name}")).json()["value"] == OFF
     assert await remove(name) == 400, "the feature level is too low"
-    request.getfixturevalue("newest")
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert await remove(name) == 200
     assert name not in replica.machine.state.settings
     assert [await remove(other) for other in (name, "controller/watch", "template/selfplay")] == [404, 200, 400]

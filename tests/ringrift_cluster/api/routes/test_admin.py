@@ -16,31 +16,34 @@ from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services, ShutdownRequest
-from ringrift_cluster.api.examples import GPU, PEER
+from ringrift_cluster.api.examples import GPU
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.compat.paths import REMOVED_PATHS
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    EXACT_LLR,
+    PROMOTION_OF_REJECTED_MODELS,
+    REPEATABLE_GATING,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
 from statemachine.versioned_structs import SinceLevel
-from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, JOIN_WORKER
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.endpoints import ENDPOINTS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.shapes import build_shapes
 
-PEER_OF_THE_NEXT_RELEASE = JoinPeer(
-    "gpu-1", PEER.incarnation, PEER.boot_id, "follower", PEER.address, replace(PEER.facts, feature_level=3)
-)
+JOIN_OUTDATED_WORKER = replace(JOIN_WORKER, facts=replace(JOIN_WORKER.facts, feature_level=BASE_LEVEL))
 SHIPPED = Path(__file__).parents[4] / "deploy" / "templates"
 
 
@@ -216,6 +219,7 @@ async def test_a_config_with_an_engine_that_its_program_does_not_play_is_refused
     assert (await client.put("/settings/config/hex8_2p", json={"value": config})).is_success
 
 
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -233,19 +237,18 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     assert (told.status_code, told.json()["code"]) == (400, "invalid")
     assert_refused(told, 400, "note", "controller/placement", RAISE_LEVEL)
     assert_refused(await put({"part": {"colour": "red"}}), 400, "part.colour", RAISE_LEVEL)
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(RaiseFeatureLevel(BASE_LEVEL + 1))
     assert (await put({"note": "new"})).is_success
     assert (await client.get("/settings/controller/placement")).json()["value"]["note"] == "new"
 
 
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_settings_that_came_later_are_not_shown_before(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     async def shown() -> dict[str, Any]:
         return {row["name"]: row["value"] for row in (await client.get("/settings")).json()["settings"]}
 
-    facts = replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
-    joined = replace(PEER_OF_THE_NEXT_RELEASE, facts=facts)
-    for level in range(1, SUPPORTED_FEATURE_LEVEL + 1):
-        replica.commit_commands(joined, RaiseFeatureLevel(level))
+    for level in range(BASE_LEVEL, SUPPORTED_FEATURE_LEVEL + 1):
+        replica.commit_commands(RaiseFeatureLevel(level))
         known = build_shapes(level)["settings"]
         for name, value in (await shown()).items():
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
@@ -255,11 +258,11 @@ async def test_settings_that_came_later_are_not_shown_before(client: httpx.Async
         assert {(await client.get(f"/settings/{name}")).status_code for name in missing} <= {404}
 
 
+@pytest.mark.parametrize(("level", "quick_games"), [(EXACT_LLR - 1, 20), (SUPPORTED_FEATURE_LEVEL, 40)])
 async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
-    client: httpx.AsyncClient, replica: MemoryReplica
+    client: httpx.AsyncClient, replica: MemoryReplica, quick_games: int
 ) -> None:
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
-    for mode, games in (("quick", 20), ("standard", 50), ("thorough", 100)):
+    for mode, games in (("quick", quick_games), ("standard", 50), ("thorough", 100)):
         answer = await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": mode, "mode": mode})
         assert answer.json()["result"] == {"gauntlet": mode, "status": "running"}
         spec = replica.machine.state.gauntlets[mode].spec
@@ -275,6 +278,7 @@ async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
 
 
 @pytest.mark.parametrize(("mode", "floor", "cap"), [("quick", 30, 30), ("quick", 10, 20), ("thorough", 30, 100)])
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1])
 async def test_below_level_2_a_quick_gauntlet_plays_the_games_that_the_config_asks_for(
     mode: str, floor: int, cap: int, client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -299,6 +303,7 @@ async def test_a_match_that_must_not_count_is_taken_out_over_http(
     assert (await client.post("/elo/void", json={"match_id": "m-0"})).status_code == 400
 
 
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_release_supports(
     client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -306,13 +311,14 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
         answer = await client.post("/admin/feature-level", json={"level": level})
         return answer.status_code, answer.json().get("detail", "")
 
+    replica.commit_commands(JOIN_OUTDATED_WORKER)
     status, detail = await raised(3)
     assert (status, "2" in detail) == (400, True)
     status, detail = await raised(2)
     assert (status, "gpu-1" in detail) == (409, True)
     waits = (await client.get("/admin/feature-level")).json()
     assert (waits["level"], [row["node_id"] for row in waits["not_ready"]]) == (1, ["gpu-1"])
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE)
+    replica.commit_commands(JOIN_WORKER)
     assert (await client.get("/admin/feature-level")).json()["not_ready"] == []
     assert await raised(2) == (200, "")
     assert await raised(2) == (200, "")  # Retry after a lost response.
@@ -350,6 +356,7 @@ async def test_an_operator_promotes_a_candidate_and_says_why(client: httpx.Async
     assert back.json()["result"] == {"model": CHAMPION, "previous": DIGEST}
 
 
+@pytest.mark.parametrize("level", [PROMOTION_OF_REJECTED_MODELS - 1])
 async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -357,7 +364,7 @@ async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
     body = {"config": CONFIG, "model": DIGEST, "reason": "its test was broken"}
     refused = await client.post("/models/promote", json=body)
     assert (refused.status_code, "feature-level 2" in refused.json()["detail"]) == (409, True)
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(RaiseFeatureLevel(PROMOTION_OF_REJECTED_MODELS))
     assert (await client.post("/models/promote", json=body)).json()["result"]["model"] == DIGEST
 
 
@@ -485,7 +492,6 @@ async def test_template_that_cannot_be_rendered_is_rejected(client: httpx.AsyncC
 async def test_every_template_that_is_shipped_can_be_set_and_is_shown(
     client: httpx.AsyncClient, replica: MemoryReplica, path: Path
 ) -> None:
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2), RaiseFeatureLevel(3))
     name = f"/settings/template/{path.stem}"
     answer = await client.put(name, json={"value": json.loads(path.read_text())})
     assert answer.status_code == 200, answer.text

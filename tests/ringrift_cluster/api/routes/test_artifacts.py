@@ -22,8 +22,10 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME, ResponseHead, encode_frame, encode_message
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.feature_levels import INITIAL_MODEL_UPLOADS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.support.memory_replica import MemoryReplica
 
@@ -49,14 +51,15 @@ async def test_an_upload_is_verified_registered_and_served(
     assert again.json()["new"] is False
 
 
+@pytest.mark.parametrize("level", [INITIAL_MODEL_UPLOADS - 1])
 async def test_an_initial_model_is_generation_0_and_needs_a_config_and_level_5(
-    client: httpx.AsyncClient, services: Services, replica: MemoryReplica, request: pytest.FixtureRequest
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     async def upload(query: str) -> int:
         return (await client.put(f"/artifacts/{DIGEST}?initial=true&{query}", content=BODY)).status_code
 
     assert await upload("kind=model&config=hex8_2p") == 400
-    request.getfixturevalue("newest")
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert [await upload("kind=model"), await upload("kind=file&config=hex8_2p")] == [400, 400]
     assert services.files.blobs.path(DIGEST) is None
     assert await upload("kind=model&config=untrained") == 201
@@ -210,7 +213,7 @@ async def test_a_file_that_is_elsewhere_names_its_holders(client: httpx.AsyncCli
     assert (nobody.status_code, nobody.json()["code"]) == (404, "not_found")
     assert digest in nobody.json()["detail"]
     assert "http://" not in nobody.json()["detail"]
-    facts = PeerFacts()
+    facts = PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)
     replica.commit_commands(
         JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w:1", facts=facts)
     )
@@ -245,7 +248,14 @@ async def test_a_log_on_another_node_is_fetched_from_there(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica, tmp_path: Path
 ) -> None:
     replica.commit_commands(
-        JoinPeer(peer="w-9", incarnation=1, boot_id="b", role="follower", address="http://w-9", facts=PeerFacts()),
+        JoinPeer(
+            peer="w-9",
+            incarnation=1,
+            boot_id="b",
+            role="follower",
+            address="http://w-9",
+            facts=PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL),
+        ),
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c-9", peer="w-9", work_types=("export",)),
     )
@@ -283,7 +293,14 @@ async def test_a_node_that_does_not_answer_for_its_log_is_named(
 ) -> None:
     monkeypatch.setattr("ringrift_cluster.api.forward.RETRY_S", 0.0)
     replica.commit_commands(
-        JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w", facts=PeerFacts())
+        JoinPeer(
+            peer="worker",
+            incarnation=1,
+            boot_id="b",
+            role="follower",
+            address="http://w",
+            facts=PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL),
+        )
     )
 
     def silent(request: httpx.Request) -> httpx.Response:

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from statemachine.commands.branches import BranchSpec
+from statemachine.feature_levels import EXPERIMENT_BRANCHES
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
-from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
+from tests.ringrift_cluster.api.refusals import assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 
@@ -38,7 +39,7 @@ def project(replica: MemoryReplica) -> None:
     )
 
 
-@pytest.mark.usefixtures("newest", "project")
+@pytest.mark.usefixtures("project")
 async def test_a_parameter_of_a_single_stage_needs_no_path(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     config = replica.machine.state.configs()[CONFIG]
     stage = msgspec.structs.replace(config.training.stage, template="train")
@@ -52,7 +53,7 @@ async def test_a_parameter_of_a_single_stage_needs_no_path(client: httpx.AsyncCl
     assert spec(replica, "long").changes == {path: '"10"'}
 
 
-@pytest.mark.usefixtures("newest", "project")
+@pytest.mark.usefixtures("project")
 async def test_changes_are_taken_as_people_type_them_and_as_json(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -76,7 +77,7 @@ async def test_changes_are_taken_as_people_type_them_and_as_json(
     assert (run["champion"], run["differences"]) == (CHAMPION, [{"field": rate, "value": "0.5", "parent": ""}])
 
 
-@pytest.mark.usefixtures("newest", "project")
+@pytest.mark.usefixtures("project")
 async def test_a_branch_runs_a_version_that_is_named_by_its_first_digits(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -93,13 +94,13 @@ async def test_a_branch_runs_a_version_that_is_named_by_its_first_digits(
     assert_refused(await start(client, name="y", version="cccc"), 404, "cccc")
 
 
+@pytest.mark.parametrize("level", [EXPERIMENT_BRANCHES - 1])
 async def test_a_cluster_of_an_earlier_level_says_which_one_has_branches(client: httpx.AsyncClient) -> None:
     answer = await start(client, changes={"weight": 5})
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
-    assert_refused(answer, 400, "3", RAISE_LEVEL)
+    assert_refused(answer, 400, f"feature-level {EXPERIMENT_BRANCHES}")
 
 
-@pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize(
     ("body", "said"),
     [
@@ -124,7 +125,7 @@ async def test_invalid_branch_is_rejected_and_nothing_starts(
     assert not replica.machine.state.branches
 
 
-@pytest.mark.usefixtures("newest", "project")
+@pytest.mark.usefixtures("project")
 async def test_branches_of_a_config_that_is_not_enabled_learn_when_they_say_so_and_so_do_their_control_runs(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -140,7 +141,6 @@ async def test_branches_of_a_config_that_is_not_enabled_learn_when_they_say_so_a
     assert [state.configs()[key].enabled for key in state.branches] == [True] * 4
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_branch_has_no_branches(client: httpx.AsyncClient) -> None:
     assert (await start(client, changes={"weight": 5})).status_code == 200
     answer = await start(client, parent=f"{CONFIG}.x", changes={"weight": 6})
@@ -148,7 +148,6 @@ async def test_a_branch_has_no_branches(client: httpx.AsyncClient) -> None:
     assert (await start(client, name="y", changes={"weight": 6})).status_code == 200
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_branch_is_found_by_its_name_as_a_config_and_has_no_settings_of_its_own(
     client: httpx.AsyncClient,
 ) -> None:

@@ -16,7 +16,6 @@ from statemachine.types import Evidence, MatchResult, Tally
 from tests.ringrift_cluster.api.conftest import CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
 
-pytestmark = pytest.mark.usefixtures("newest")
 MINUTE = 60_000
 
 

@@ -21,10 +21,10 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
+from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import Halted, ReadResult
 from statemachine.settings import codec as settings_codec
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
-from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -80,7 +80,7 @@ async def test_events_are_found_by_a_part_of_their_name_in_any_case(client: http
 
 
 async def test_events_are_found_by_the_names_that_the_former_orchestrator_had(
-    client: httpx.AsyncClient, replica: MemoryReplica, newest: None
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.commit_commands(AddWork(work="t-9", work_type="training", config=CONFIG))
     (granted,) = replica.commit_commands(ClaimWork(claim="ct-9", peer="worker", work_types=("training",)))
@@ -100,7 +100,7 @@ async def test_events_are_found_by_the_names_that_the_former_orchestrator_had(
 
 
 async def test_events_are_found_by_the_type_and_the_config_of_work(
-    client: httpx.AsyncClient, replica: MemoryReplica, newest: None
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     seen = replica.machine.state.cluster.event_seq
     replica.commit_commands(
@@ -126,14 +126,20 @@ async def test_events_are_found_by_the_type_and_the_config_of_work(
     [
         ("kinds=TRAINING_COMPLETE", "TRAINING_COMPLETED"),
         ("kinds=WorkQueued,WorkQueud", "WorkQueued"),
-        ("type=training", RAISE_LEVEL),
-        ("kinds=TRAINING_FAILED", RAISE_LEVEL),
     ],
 )
 async def test_filter_that_cannot_match_is_rejected(client: httpx.AsyncClient, asked: str, words: str) -> None:
     answer = await client.get(f"/events?follow=true&{asked}")
     assert answer.is_client_error
     assert words in answer.json()["detail"]
+
+
+@pytest.mark.parametrize("level", [EVENT_DETAILS - 1])
+@pytest.mark.parametrize("query", ["type=training", "kinds=TRAINING_FAILED"])
+async def test_a_filter_by_work_type_needs_event_details(client: httpx.AsyncClient, query: str) -> None:
+    response = await client.get(f"/events?follow=true&{query}")
+    assert response.is_client_error
+    assert f"feature-level {EVENT_DETAILS}" in response.json()["detail"]
 
 
 def test_the_kinds_of_events_are_those_that_the_state_machine_emits() -> None:

@@ -41,7 +41,6 @@ async def test_pagination_lists_each_job_once_while_new_jobs_start(
     assert before <= set(found)
 
 
-@pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize("resource", ["log", "losses"])
 @pytest.mark.parametrize(
     ("case", "code"), [("ephemeral", "not_found"), ("retired", "not_found"), ("permanent", "unreachable")]

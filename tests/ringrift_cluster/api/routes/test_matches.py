@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import httpx
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from tests.ringrift_cluster.api.conftest import CONFIG
-from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 
@@ -15,7 +13,6 @@ from tests.support.state_machine import build_pair_result
 async def test_a_node_that_does_not_fit_is_seen_everywhere_and_its_matches_are_voided(
     client: httpx.AsyncClient, replica: MemoryReplica
 ):
-    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     for node, wins in (("n1", 60), ("n2", 62), ("n3", 15)):
         replica.commit_commands(
             RecordMatch(f"m-{node}", CONFIG, build_pair_result("heuristic", "random", wins, 100 - wins), node)

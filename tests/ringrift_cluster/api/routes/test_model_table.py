@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from statemachine.commands.artifacts import AddModel, RemoveArtifacts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import KeepModel, RefuseModel
+from statemachine.feature_levels import REPEATABLE_GATING, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import Stage
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
@@ -30,7 +31,6 @@ async def list_names(client: httpx.AsyncClient, **query: Any) -> list[str]:
     return [row["name"] for row in (await search(client, **query))["rows"]]
 
 
-@pytest.mark.usefixtures("newest")
 async def test_models_are_summarized_filtered_and_sorted(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     replica.commit_commands(AddModel(IMPORTED, 9, CONFIG, "gpu-1", "net.pt"), KeepModel(CHAMPION, keep=True))
     result = build_pair_result(f"{DIGEST}@policy-only", f"{CHAMPION}@policy-only", wins=3, losses=1)
@@ -53,7 +53,6 @@ async def test_models_are_summarized_filtered_and_sorted(client: httpx.AsyncClie
         assert (await client.get("/search/models", params=query)).status_code == status
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_branch_inherits_the_champion_and_a_deleted_file_is_marked(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -69,7 +68,6 @@ async def test_a_branch_inherits_the_champion_and_a_deleted_file_is_marked(
     assert (of_parent["name"], of_parent["stored"]) == ("g1", True)
 
 
-@pytest.mark.usefixtures("newest")
 async def test_results_and_tests_are_filtered_by_model(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     train_model(replica, 2, IMPORTED)
     result = build_pair_result(f"{IMPORTED}@policy-only", f"{CHAMPION}@policy-only", wins=3, losses=1)
@@ -84,12 +82,8 @@ async def test_results_and_tests_are_filtered_by_model(client: httpx.AsyncClient
         assert [test["test_id"] for test in (await client.get(f"/tests?models={models}")).json()["tests"]] == expected
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_a_gating_length_is_the_length_of_the_test_that_it_starts(
-    client: httpx.AsyncClient, request: pytest.FixtureRequest, is_upgraded: bool
-) -> None:
-    if is_upgraded:
-        request.getfixturevalue("newest")
+@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
+async def test_a_gating_length_is_the_length_of_the_test_that_it_starts(client: httpx.AsyncClient) -> None:
     *modes, full_length = (await client.get(f"/players/choices?config={CONFIG}")).json()["gating_lengths"]
     for length in modes:
         body = {"config": CONFIG, "gauntlet_id": length["mode"], "mode": length["mode"]}
@@ -99,7 +93,6 @@ async def test_a_gating_length_is_the_length_of_the_test_that_it_starts(
     assert full_length == {"mode": "", "games": 1_000, "decides": True}
 
 
-@pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize("program", ["engine", "engine with models", "play stage"])
 async def test_offered_code_versions_and_parameters_start_a_test(
     client: httpx.AsyncClient, replica: MemoryReplica, program: str

@@ -13,12 +13,11 @@ from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
 
-pytestmark = pytest.mark.usefixtures("newest")
 OTHER = "0d" * 32
 
 
 @pytest.fixture
-def learnt(replica: MemoryReplica, newest: None) -> None:
+def learnt(replica: MemoryReplica) -> None:
     """Add a model with a recorded training run, and a model of another config."""
     train_model(replica, 2, OTHER)
     replica.commit_commands(RegisterArtifact("e5" * 32, 5, "model", "hex8_3p", "gpu-1"))

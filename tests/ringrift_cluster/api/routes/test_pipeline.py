@@ -9,9 +9,10 @@ from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import EXACT_LLR, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.refusals import assert_mentions
@@ -40,7 +41,7 @@ def states(cluster: StateMachineCluster) -> dict[str, str]:
 
 
 def with_export() -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
+    cluster = given(define_template(), define_game_config(), join_node("a"))
     config: GameConfig = cluster.state.configs()[CONFIG]
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
     return cluster
@@ -54,7 +55,7 @@ def test_a_new_config_waits_for_its_first_model() -> None:
 
 
 def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
-    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
+    cluster = given(define_template(), define_game_config(), join_node("a"))
     assert "random" not in states(cluster)["initial"]
     cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     assert "random" in states(cluster)["initial"]
@@ -98,8 +99,8 @@ def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     assert "power" in states(cluster)["training"]
 
 
-def evaluation_state(level: int, players: int, **gate: object) -> str:
-    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config())
+def evaluation_state(players: int, level: int = SUPPORTED_FEATURE_LEVEL, **gate: object) -> str:
+    cluster = given(define_template(), define_game_config(), level=level)
     config = cluster.state.configs()[CONFIG]
     config = replace(config, players=players, gate=replace(config.gate, floor_games=2, **gate))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
@@ -108,7 +109,7 @@ def evaluation_state(level: int, players: int, **gate: object) -> str:
 
 @pytest.mark.parametrize(("players", "too_few", "needed"), [(2, 32, 34), (3, 108, 114), (4, 160, 168)])
 def test_a_gate_whose_limit_cannot_accept_a_candidate_is_reported(players: int, too_few: int, needed: int) -> None:
-    assert_mentions(evaluation_state(4, players, cap_games=too_few), "gate.cap_games", str(too_few), str(needed))
-    assert "cap_games" not in evaluation_state(4, players, cap_games=too_few + 1)
-    assert "cap_games" not in evaluation_state(4, players, cap_games=too_few, promote="always")
-    assert "cap_games" not in evaluation_state(3, players, cap_games=too_few)
+    assert_mentions(evaluation_state(players, cap_games=too_few), "gate.cap_games", str(too_few), str(needed))
+    assert "cap_games" not in evaluation_state(players, cap_games=too_few + 1)
+    assert "cap_games" not in evaluation_state(players, cap_games=too_few, promote="always")
+    assert "cap_games" not in evaluation_state(players, level=EXACT_LLR - 1, cap_games=too_few)

@@ -20,11 +20,12 @@ from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Format, Scope
 from statemachine.work.project_versions import MAX_LISTED_VERSIONS
-from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
+from tests.ringrift_cluster.api.refusals import assert_refused
 from tests.support.memory_replica import MemoryReplica
 
 COMMITS = ("3f2a" * 10, "3fff" * 10, "8000" * 10)
@@ -52,7 +53,6 @@ async def selected(client: httpx.AsyncClient, version: str, project: str = "") -
     return (await select(client, version, project)).raise_for_status().json()["version"]["digest"]
 
 
-@pytest.mark.usefixtures("newest")
 async def test_new_version_is_selected_and_old_one_is_restored_by_any_name(client: httpx.AsyncClient) -> None:
     first, second, third = [await added(client, one.encode(), commit=one) for one in COMMITS]
     changed = await added(client, b"changed", commit=COMMITS[0], clean=False)
@@ -76,7 +76,6 @@ async def test_new_version_is_selected_and_old_one_is_restored_by_any_name(clien
     assert_refused(await select(client, "previous", "hex"), 404)
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_node_that_may_lack_the_newest_version_chooses_none(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -87,7 +86,6 @@ async def test_a_node_that_may_lack_the_newest_version_chooses_none(
         assert (answer.status_code, answer.json()["code"]) == (503, "no_leader")
 
 
-@pytest.mark.usefixtures("newest")
 async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     first = await added(client, b"first")
     program = Template(("play",), project="othello")
@@ -109,7 +107,6 @@ async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClie
     assert first[:12] in refused.json()["detail"]
 
 
-@pytest.mark.usefixtures("newest")
 async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -126,7 +123,6 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     assert first not in [one.digest for one in replica.machine.state.projects()["othello"].versions]
 
 
-@pytest.mark.usefixtures("newest")
 async def test_nodes_that_have_a_version_ready_are_named_and_those_that_cannot(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -139,7 +135,6 @@ async def test_nodes_that_have_a_version_ready_are_named_and_those_that_cannot(
     assert (newest["ready"], newest["failed"]) == ([], {"gpu-1": "no compiler"})
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_version_is_a_file_that_was_uploaded_as_one(client: httpx.AsyncClient) -> None:
     for digest in ("0" * 64, await uploaded(client, b"games", "games")):
         value = {"versions": [{"digest": digest}], "selected": digest}
@@ -150,13 +145,13 @@ async def test_a_version_is_a_file_that_was_uploaded_as_one(client: httpx.AsyncC
             assert_refused(answer, 400, digest[:12], "ringrift-node projects update")
 
 
+@pytest.mark.parametrize("level", [CODE_VERSIONS - 1])
 async def test_an_older_cluster_says_that_it_cannot_have_versions_yet(client: httpx.AsyncClient) -> None:
     body = {"project": "othello", "version": {"digest": "0" * 64}}
     answer = await client.post("/projects/add", json=body)
-    assert_refused(answer, 400, "3", RAISE_LEVEL)
+    assert_refused(answer, 400, f"feature-level {CODE_VERSIONS}")
 
 
-@pytest.mark.usefixtures("newest")
 async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:

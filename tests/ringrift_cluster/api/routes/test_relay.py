@@ -46,6 +46,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
@@ -72,7 +73,14 @@ def bearer(name: str) -> dict[str, str]:
 def peopled(replica: MemoryReplica) -> MemoryReplica:
     """Add follower f1 with a job, and a token of each scope. The `node` token belongs to f1."""
     replica.commit_commands(
-        JoinPeer(peer="f1", incarnation=1, boot_id="b", role="follower", address="http://f1:1", facts=PeerFacts()),
+        JoinPeer(
+            peer="f1",
+            incarnation=1,
+            boot_id="b",
+            role="follower",
+            address="http://f1:1",
+            facts=PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL),
+        ),
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c", peer="f1", work_types=("export",)),
         ChangeSetting("template/true", settings_codec.encode(Template(argv=("{python}", "-c", PROGRAM)))),

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from ringrift_cluster.config import settings_profiles
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration
+from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.api.refusals import assert_refused
-from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 
@@ -27,14 +27,6 @@ SEARCH = {
     "target": 0.5,
 }
 
-OLDER = PEER_OF_THE_NEXT_RELEASE
-RAISED = (replace(OLDER, facts=replace(OLDER.facts, feature_level=3)), RaiseFeatureLevel(3))
-
-
-@pytest.fixture(autouse=True)
-def level(replica: MemoryReplica) -> None:
-    replica.commit_commands(OLDER, RaiseFeatureLevel(2))
-
 
 @pytest.fixture
 def evaluated(replica: MemoryReplica) -> None:
@@ -48,13 +40,14 @@ def evaluated(replica: MemoryReplica) -> None:
 
 
 @pytest.mark.usefixtures("evaluated")
+@pytest.mark.parametrize("level", [HEURISTIC_PLAYERS - 1])
 async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
     client: httpx.AsyncClient, replica: MemoryReplica
 ):
     body = {"search_id": "h", "board_type": "hex8", "num_players": 2, "generations": 3, "population_size": 4}
     early = await client.post("/cmaes/start", json=body)
-    assert_refused(early, 400, "ringrift-node cluster feature-level 3")
-    replica.commit_commands(*RAISED)
+    assert_refused(early, 400, f"ringrift-node cluster feature-level {HEURISTIC_PLAYERS}")
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     for _ in range(2):
         answer = await client.post("/cmaes/start", json=body)
         assert answer.status_code == 200, answer.text
@@ -81,9 +74,8 @@ async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
     ],
 )
 async def test_a_search_for_a_heuristic_says_what_it_cannot_take(
-    client: httpx.AsyncClient, replica: MemoryReplica, change: dict[str, object], words: str
+    client: httpx.AsyncClient, change: dict[str, object], words: str
 ):
-    replica.commit_commands(*RAISED)
     answer = await client.post("/cmaes/start", json={"config": "hex8_2p", **change})
     assert answer.status_code >= 400
     assert words in answer.json()["detail"]
@@ -131,7 +123,7 @@ async def test_a_search_is_started_told_shown_applied_and_cancelled(client: http
     [
         ({"space": {"y": {"low": 72, "high": 1}}}, "72"),
         ({"space": {"y": {"low": 0, "high": 1, "choices": ["a", "b"]}}}, "choices"),
-        ({"space": {"x y": {"low": 0, "high": 1}}}, "space"),
+        ({"space": {"x=y": {"low": 0, "high": 1}}}, "space"),
         ({"space": {}}, "space"),
         ({"measure": ""}, "measure"),
         ({"evaluation": {"work_type": "search", "template": "nothing"}}, "template/nothing"),
@@ -141,6 +133,12 @@ async def test_a_bad_search_is_refused_with_what_is_wrong(client: httpx.AsyncCli
     answer = await client.post("/cmaes/start", json={**SEARCH, **change})
     assert answer.status_code in (400, 422)
     assert words in answer.json()["detail"]
+
+
+@pytest.mark.parametrize(("level", "status"), [(SEARCH_CONFIRMATIONS - 1, 400), (SUPPORTED_FEATURE_LEVEL, 200)])
+async def test_a_parameter_name_with_a_space_needs_its_feature_level(client: httpx.AsyncClient, status: int):
+    response = await client.post("/cmaes/start", json={**SEARCH, "space": {"x y": {"low": 0, "high": 1}}})
+    assert response.status_code == status
 
 
 async def test_parameters_are_written_only_where_a_setting_has_a_place_for_them(

@@ -18,6 +18,7 @@ from statemachine.commands.matches import VoidMatch
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Desired
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
@@ -25,7 +26,7 @@ from statemachine.types import MatchResult, PeerFacts, Scope, Tally
 from tests.support.memory_replica import MemoryReplica
 
 RUN: dict[str, Any] = {"run_id": "r1", "board": "square8", "tiers": "D1-D3", "games_per_matchup": 10}
-FACTS = PeerFacts(cpu_slots=4, labels=("ssh",))
+FACTS = PeerFacts(cpu_slots=4, labels=("ssh",), feature_level=SUPPORTED_FEATURE_LEVEL)
 
 
 @pytest.fixture(autouse=True)

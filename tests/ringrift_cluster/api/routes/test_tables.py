@@ -7,10 +7,10 @@ from typing import Any
 import httpx
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.peers import DrainGpu, DrainPeer, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.support.memory_replica import MemoryReplica
 
@@ -22,7 +22,14 @@ def machines(replica: MemoryReplica) -> None:
     for name, busy_percent in (("node-10", 0), ("node-2", 90)):
         gpus = tuple(Gpu(f"{name}-{n}", "NVIDIA L4", 1 << 34, busy_percent=busy_percent * (n == 0)) for n in range(3))
         replica.commit_commands(
-            JoinPeer(name, 1, "boot", "follower", "", PeerFacts(cpu_slots=8, gpus=gpus, labels=("rack-b",)))
+            JoinPeer(
+                name,
+                1,
+                "boot",
+                "follower",
+                "",
+                PeerFacts(cpu_slots=8, gpus=gpus, labels=("rack-b",), feature_level=SUPPORTED_FEATURE_LEVEL),
+            )
         )
     for work, node, gpu in (("x-10", "node-10", 0), ("x-2", "node-2", 0), ("x-3", "node-2", 1)):
         replica.commit_commands(
@@ -109,10 +116,10 @@ async def test_an_unreachable_node_has_no_allocation(client: httpx.AsyncClient, 
 
 
 async def test_a_node_that_has_left_is_not_capacity(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    facts = PeerFacts(cpu_slots=8, gpus=(Gpu("gpu", "NVIDIA L4", 1 << 34),), feature_level=4)
+    facts = PeerFacts(cpu_slots=8, gpus=(Gpu("gpu", "NVIDIA L4", 1 << 34),), feature_level=SUPPORTED_FEATURE_LEVEL)
     for peer in list(replica.live_state().peers.values()):
         replica.commit_commands(JoinPeer(peer.peer, peer.incarnation, peer.boot_id, "follower", "", facts))
-    replica.commit_commands(RaiseFeatureLevel(4), JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
+    replica.commit_commands(JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
     assert await names(client, "nodes", text="ephemeral") == ["spot"]
     replica.commit_commands(LeavePeer("node-10", 1, "maintenance"))
     for _ in range(40):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import httpx
-import pytest
 
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.tokens import CreateToken, RedeemToken
@@ -56,7 +55,6 @@ async def test_join_token_is_exchanged_for_a_node_token(auth_client: httpx.Async
     assert not_a_join_token.status_code == 400
 
 
-@pytest.mark.usefixtures("newest")
 async def test_a_node_token_is_listed_with_an_expiry_only_until_its_node_registers(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:

@@ -15,9 +15,7 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import NodeFileServices
 from statemachine.commands import encode_command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.tokens import CreateToken
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, hash_secret
 from tests.support.fake_voters import FakeVoterGroup, build_services
@@ -31,7 +29,6 @@ DIGEST = hashlib.sha256(BODY).hexdigest()
 def voters(tmp_path: Path) -> FakeVoterGroup:
     group = FakeVoterGroup(tmp_path, token=ROOT)
     commands = (
-        RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL),
         CreateToken("admin", Scope.ADMIN, hash_secret("admin-secret")),
         CreateToken("f1", Scope.NODE, hash_secret("f1-secret"), "f1"),
         CreateToken("f2", Scope.NODE, hash_secret("f2-secret"), "f2"),

@@ -17,11 +17,11 @@ from statemachine.commands import decode_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.replica import Busy, CommittedProposal, NoLeader, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
-from statemachine.versioned_structs import convert_to_feature_level
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import CONFIG, add_work, change_setting, claim_work, digest_of, model_file
@@ -118,7 +118,7 @@ def waits(name: str, *others: str, **more: Any) -> dict[str, Any]:
 
 
 async def test_items_of_a_request_may_depend_on_each_other_in_any_order(
-    client: httpx.AsyncClient, replica: MemoryReplica, newest: None
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     items = [waits("c", "b"), waits("b", "a", "sp-9"), waits("a")]
     answer = (await client.post("/work/add", json=items)).json()
@@ -127,7 +127,7 @@ async def test_items_of_a_request_may_depend_on_each_other_in_any_order(
     assert all(r["repeat"] for r in again["results"])
 
 
-async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: httpx.AsyncClient, newest: None) -> None:
+async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: httpx.AsyncClient) -> None:
     items = [
         waits("a", "b"),
         waits("b", "c"),
@@ -148,6 +148,7 @@ async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: ht
     assert (alone.status_code, alone.json()["code"]) == (400, "invalid")
 
 
+@pytest.mark.parametrize("level", [STRICT_DEPENDENCIES - 1])
 async def test_before_the_feature_level_is_raised_a_missing_item_is_noted(client: httpx.AsyncClient) -> None:
     answer = (await client.post("/work/add", json=[waits("b", "a"), waits("a"), waits("typo", "fre")])).json()
     notes = {r["work_id"]: r["note"] for r in answer["results"]}
@@ -439,7 +440,6 @@ async def test_a_search_through_many_items_goes_on_where_a_short_page_ended(
     assert second["next"] == ""
 
 
-@pytest.mark.usefixtures("newest")
 async def test_an_input_is_a_digest_or_what_another_item_makes(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -473,7 +473,7 @@ async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_n
     assert found == {"early": [], "late": [digest_of("m")], "own": []}
 
 
-HEX8 = convert_to_feature_level(demo_profile()["config/hex8_3p"], 1)
+HEX8 = demo_profile()["config/hex8_3p"]
 PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), defaults={"engine": "mcts"})
 
 

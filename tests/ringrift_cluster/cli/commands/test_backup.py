@@ -26,9 +26,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import backup
 from ringrift_cluster.controllers.training.state import find_model_to_continue_training
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import KeepModel, PromoteModel
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -51,14 +49,6 @@ REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "pr
 
 
 @pytest.fixture
-def voter(tmp_path: Path, server: tuple[Services, str]) -> FakeVoter:
-    """A voter without the shared fixture's peer, which supports only feature level 1."""
-    voter, services = FakeVoter("a", tmp_path), server[0]
-    services.replica, services.links.feed = voter, ReplicationApp(voter)
-    return voter
-
-
-@pytest.fixture
 def store(server: tuple[Services, str]) -> BlobStore:
     return server[0].files.blobs
 
@@ -66,7 +56,7 @@ def store(server: tuple[Services, str]) -> BlobStore:
 @pytest.fixture
 def digests(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
     """Give the cluster models, code and games; return their digests by name, which is also their content."""
-    voter.commit_commands(RaiseFeatureLevel(3), define_template(), define_game_config())
+    voter.commit_commands(define_template(), define_game_config())
     kinds = dict.fromkeys(("kept", "old", "previous", "champion", "candidate"), "model")
     kinds |= dict.fromkeys(("old code", "previous code", "code"), "project") | {"games": "games"}
     digests = {name: store.add(name.encode()) for name in kinds}
@@ -112,7 +102,7 @@ def test_restore_brings_back_the_files_that_training_needs(
 def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
     cli: Any, voter: FakeVoter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
 ) -> None:
-    voter.commit_commands(RaiseFeatureLevel(4), define_template(), define_game_config())
+    voter.commit_commands(define_template(), define_game_config())
     digests = {}
     for run in ("champion", "old", "previous", "newest"):
         kinds = {run: "model", f"{run} state": TRAINING_STATE}

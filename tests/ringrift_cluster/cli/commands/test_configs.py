@@ -12,13 +12,12 @@ from ringrift_cluster.api.admission import config_changes
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.pipeline import build_low_gating_game_limit_warning
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import LimitKind, PauseConfigAtLimit
-from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.settings import Machine
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from statemachine.types import Needs, PeerFacts
+from statemachine.types import Needs
 from tests.support.messages import mentions
 from tests.support.state_machine import change_setting, define_template, join_node
 
@@ -30,7 +29,6 @@ CONFIG = GameConfig(
     ),
     gate=Gate(Stage("run", {"simulations": "8"})),
 )
-UPGRADE = JoinPeer("gpu-1", 2, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, feature_level=5))
 MANIFEST = """configs = ["g"]
 [evaluation]
 run = "python match.py {a} {b} {depth} {threads}"
@@ -42,8 +40,6 @@ summary = '(?P<wins>\\d+) (?P<losses>\\d+) (?P<draws>\\d+)'
 @pytest.fixture
 def state(voter):
     voter.commit_commands(
-        UPGRADE,
-        RaiseFeatureLevel(5),
         define_template("run"),
         define_template("gpu", needs=Needs(gpus=1)),
         change_setting("config/othello", CONFIG),
@@ -271,11 +267,12 @@ def test_a_copy_plays_the_same_game_and_never_replaces_a_config(cli, state):
     assert state.config_controls["long"].limits[0].amount == 8 * 3_600_000
 
 
+@pytest.mark.parametrize("level", [CONFIG_CONTROLS - 1])
 def test_an_older_cluster_sets_values_but_refuses_pauses_and_limits(cli, voter):
-    voter.commit_commands(UPGRADE, RaiseFeatureLevel(4), change_setting("config/othello", CONFIG))
+    voter.commit_commands(change_setting("config/othello", CONFIG))
     set_values(cli, "epochs=5", "enabled=false")
     for words in (["pause", "othello"], ["configs", "set", "othello", "epochs=6", "pause_after=1h"]):
-        assert mentions(cli(*words, code=1), 5, 4)
+        assert mentions(cli(*words, code=1), CONFIG_CONTROLS, CONFIG_CONTROLS - 1)
     cli("resume", "othello")
     config = voter.machine.state.config("othello")
     assert (config.enabled, config.training.stage.params["epochs"]) == (True, "5")
@@ -283,7 +280,6 @@ def test_an_older_cluster_sets_values_but_refuses_pauses_and_limits(cli, voter):
 
 
 def test_a_project_update_keeps_a_set_value_and_applies_the_others(cli, voter, tmp_path):
-    voter.commit_commands(UPGRADE, RaiseFeatureLevel(5))
     project = tmp_path / "project"
     project.mkdir()
 

@@ -15,6 +15,12 @@ from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import (
+    OPENSPIEL_ARCHITECTURES,
+    OPENSPIEL_CORRECTIONS,
+    OPENSPIEL_GAMES,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 
@@ -23,8 +29,7 @@ HEX = ("--openspiel", "hex( board_size = 3 )")
 
 @pytest.mark.parametrize("options", [(), ("--gpu", "--blocks", "0")])
 def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
-    voter = FakeVoter("a", tmp_path)
-    voter.commit_commands(RaiseFeatureLevel(3))
+    voter = FakeVoter("a", tmp_path, level=OPENSPIEL_GAMES - 1)
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
 
         def create(*words: str, code: int = 0) -> str:
@@ -38,12 +43,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         at_level_3 = settings()
         create("hex3", *HEX, code=EXIT_REFUSED)
         assert settings() == at_level_3
-        voter.commit_commands(RaiseFeatureLevel(4))
-        before = settings()
-        assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
-        for name in ("hex.3", "hex 3", "h" * 33):
-            create(name, *HEX, code=EXIT_USAGE)
-        assert settings() == before
+        voter.commit_commands(RaiseFeatureLevel(OPENSPIEL_ARCHITECTURES - 1))
 
         assert json.loads(create("hex3", *HEX, "--json"))["created"]
         created = settings()
@@ -55,7 +55,12 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         create("hex3", "--openspiel", "othello", code=EXIT_REFUSED)
         assert settings() == created
 
-        voter.commit_commands(RaiseFeatureLevel(5))
+        voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        before = settings()
+        assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
+        for name in ("hex.3", "hex 3", "h" * 33):
+            create(name, *HEX, code=EXIT_USAGE)
+        assert settings() == before
         assert not json.loads(create("hex3", *HEX, "--json"))["created"]
         create("newer", *HEX)
         create("fixed", *HEX, "growth=off")
@@ -74,8 +79,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
 
 
 def test_the_warnings_about_a_game_are_shown_as_text_and_as_json(tmp_path: Path) -> None:
-    voter = FakeVoter("a", tmp_path)
-    voter.commit_commands(RaiseFeatureLevel(4))
+    voter = FakeVoter("a", tmp_path, level=OPENSPIEL_CORRECTIONS - 1)
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 
         def create(name: str, rules: str, *options: str) -> str:
@@ -87,6 +91,6 @@ def test_the_warnings_about_a_game_are_shown_as_text_and_as_json(tmp_path: Path)
 
         (warning,) = list_warnings("maze", "misere(game=quoridor(board_size=3))", "known issues")
         assert warning in create("maze", "misere(game=quoridor(board_size=3))")
-        assert list_warnings("old", "hex(num_rows=2,num_cols=3)", "level 5")
-        voter.commit_commands(RaiseFeatureLevel(5))
-        assert not list_warnings("new", "hex(num_rows=2,num_cols=3)", "level 5")
+        assert list_warnings("old", "hex(num_rows=2,num_cols=3)", f"level {OPENSPIEL_CORRECTIONS}")
+        voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        assert not list_warnings("new", "hex(num_rows=2,num_cols=3)", f"level {OPENSPIEL_CORRECTIONS}")

@@ -6,8 +6,6 @@ import json
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import RESOURCE_DELETION
 from statemachine.settings.projects import ProjectVersion
 from tests.support.state_machine import (
     CONFIG,
@@ -15,7 +13,6 @@ from tests.support.state_machine import (
     define_project,
     define_template,
     digest_of,
-    join_node,
 )
 
 
@@ -23,8 +20,6 @@ from tests.support.state_machine import (
 def settings(voter):
     """The cluster's settings, with a project, its template and a running config."""
     voter.commit_commands(
-        join_node("gpu-1", incarnation=2, feature_level=RESOURCE_DELETION),
-        RaiseFeatureLevel(RESOURCE_DELETION),
         define_project(ProjectVersion(digest_of("code"))),
         define_template(project="othello"),
         define_game_config(),

@@ -13,11 +13,9 @@ import pytest
 from executors.storage import directory_archive
 from ringrift_cluster.client import Client, ClientError
 from statemachine.commands.artifacts import RemoveArtifacts
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
-from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
 
@@ -45,7 +43,6 @@ class Worker:
 
 @pytest.fixture
 def worker(voter: FakeVoter, url: str, tmp_path: Path) -> Iterator[Worker]:
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(4))
     with Client(url) as client:
         yield Worker(voter, client, tmp_path)
 

@@ -12,7 +12,6 @@ from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
@@ -53,9 +52,7 @@ def test_files_are_listed_and_removed_by_name_or_digest_and_a_wrong_name_changes
     voter = FakeVoter("a", tmp_path)
     first, second, third, other, upload = "a" * 64, "a" * 63 + "b", "c" * 64, "d" * 64, "e" * 64
     names = {first: "old.db", second: "twice.db", third: "twice.db"}
-    voter.commit_commands(
-        RaiseFeatureLevel(4), *(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items())
-    )
+    voter.commit_commands(*(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items()))
     voter.commit_commands(AddGames(other, 9, "hex8_3p", "a", 2), RegisterArtifact(upload, 9, "input", "hex8_2p", "a"))
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 

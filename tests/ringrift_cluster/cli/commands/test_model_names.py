@@ -11,10 +11,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes import overview
 from ringrift_cluster.client import Client, NotFound, Problem
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.peers import JoinPeer
-from statemachine.types import PeerFacts
 from tests.ringrift_cluster.cli.commands.test_player_tests import train_model
 from tests.ringrift_cluster.cli.commands.test_reviews import CONFIG
 from tests.support.fake_voters import FakeVoter
@@ -26,8 +23,6 @@ OLD, NEW = digest_of("old"), digest_of("new")
 @pytest.fixture
 def client(cli: Any, voter: FakeVoter, url: str) -> Iterator[Client]:
     """A config whose champion g2 has replaced g1. Both have played against `random`."""
-    facts = PeerFacts(cpu_slots=4, feature_level=5)
-    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(5))
     cli("settings", "seed", "demo")
     with Client(url) as client:
         for name, wins in (("old", 6), ("new", 9)):

@@ -8,21 +8,23 @@ import re
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import replace
+import pytest
 
 from ringrift_cluster.cli.render.lineage import build_code_version_labels
 from statemachine.commands.artifacts import DropHolder, ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.types import Input, Output
-from tests.ringrift_cluster.cli.calls import UPGRADED
+from statemachine.feature_levels import GAME_IMPORTS, SUPPORTED_FEATURE_LEVEL
+from statemachine.types import Input, Output, PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 #: The voter as a live node, so that the files that it stores are available.
-STORING_VOTER = replace(UPGRADED, peer="a", role="voter")
+STORING_VOTER = JoinPeer(
+    "a", 1, "boot", "voter", "http://127.0.0.1:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)
+)
 
 
 def test_models_are_brought_in_and_written_to_files(cli: Any, tmp_path: Path) -> None:
@@ -46,7 +48,6 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
     model = Output("m.pt", "ab" * 32, 5, "model")
     games = Output("g.txt", "cd" * 32, 5, "games", {"games": 1_200})
     first, then = "c" * 40, f"{'d' * 40}-dirty"
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     for work, kind, inputs, made, commit in (
         ("s", "selfplay", (), games, first),
         ("t", "training", (Input("games-0", games.digest),), model, then),
@@ -82,6 +83,7 @@ def test_versions_that_would_be_called_alike_have_their_digests() -> None:
     assert mentions(labels[other], "b" * 12, other[:12])
 
 
+@pytest.mark.parametrize("level", [GAME_IMPORTS - 1])
 def test_games_that_a_team_has_count_for_the_training_of_their_config(
     cli: Any, voter: FakeVoter, tmp_path: Path
 ) -> None:
@@ -91,8 +93,8 @@ def test_games_that_a_team_has_count_for_the_training_of_their_config(
     words = ("games", "add", "hex8_2p", str(old), str(odd), str(tmp_path / "none"))
     assert "hex8_2p" in cli(*words, code=5)
     cli("settings", "seed", "fleet")
-    assert mentions(cli(*words, code=1), "3 2")
-    voter.commit_commands(UPGRADED, STORING_VOTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert mentions(cli(*words, code=1), GAME_IMPORTS, GAME_IMPORTS - 1)
+    voter.commit_commands(STORING_VOTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     said = cli(*words)
     assert re.search(r"old.jsonl +2 .*\b1\b", said)
     assert re.search(r"odd +0 .*--games", said)
@@ -110,7 +112,6 @@ def test_games_add_restores_missing_files_without_counting_them_again(
     plain.write_text('{"moves": [1]}\n{"moves": [2]}\n')
     compressed.write_bytes(gzip.compress(b'{"moves": [3]}\n'))
     cli("settings", "seed", "fleet")
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     words = ("games", "add", "hex8_2p", str(plain), str(compressed), "--json")
     state = voter.machine.state
 

@@ -19,6 +19,7 @@ from ringrift_cluster.protocol.peers import PeerView, Removal
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
@@ -157,7 +158,10 @@ def test_a_dead_node_is_retired_without_force(cli: Any, stopped: FakeVoter) -> N
 
 
 def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: FakeVoter) -> None:
-    stopped.commit_commands(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
+    stopped.commit_commands(
+        JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
+        AddHolder(MODEL, "b"),
+    )
     cli("retire", "gpu-1")
     assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
 

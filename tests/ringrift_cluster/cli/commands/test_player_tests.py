@@ -16,14 +16,12 @@ from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.session import HttpReply, RequestFailure, Send, Session, Wait
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, PlayerTestResult
 from ringrift_cluster.protocol.reviews import BookStatus, VerdictReview
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.plans import AbandonPlan, EndPlan
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict
-from statemachine.types import Evidence, HoldKind, PeerFacts
+from statemachine.types import Evidence, HoldKind
 from tests.ringrift_cluster.cli.commands.test_reviews import CONFIG, play_pairs, start_job
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -33,9 +31,7 @@ START = ("tests", "start", CONFIG, "random", "heuristic", "--id", "t")
 
 
 @pytest.fixture
-def client(cli: Any, voter: FakeVoter, url: str) -> Iterator[Client]:
-    facts = PeerFacts(cpu_slots=4, feature_level=5)
-    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(5))
+def client(cli: Any, url: str) -> Iterator[Client]:
     cli("settings", "seed", "demo")
     with Client(url) as client:
         yield client

@@ -22,12 +22,9 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.projects import git_revisions, manifest
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.peers import JoinPeer
 from statemachine.evaluation import sprt
 from statemachine.evaluation.samples import build_sample
 from statemachine.settings.templates import Template
-from statemachine.types import PeerFacts
 from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
@@ -52,10 +49,8 @@ summary = 'wins (?P<wins>\\d+) draws (?P<draws>\\d+) losses (?P<losses>\\d+)'
 
 
 @pytest.fixture
-def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voter: FakeVoter) -> Path:
-    """A checkout with the branches `base` and `patch`, and a cluster at feature level 4."""
-    facts = PeerFacts(cpu_slots=4, feature_level=4)
-    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A checkout with the branches `base` and `patch`."""
     root = tmp_path / "engine"
     write(root, manifest.FILE, text=MANIFEST)
     git(root, "init", "-q")
@@ -137,7 +132,7 @@ def test_a_commit_is_packed_with_its_submodules_and_its_own_build(repository: Pa
     ],
 )
 def test_a_setting_is_accepted_only_if_the_program_receives_it(player: str, argv: tuple[str, ...]) -> None:
-    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new"))
+    cluster = given(define_template(), define_game_config(), *train_candidate("new"))
     cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", "{a}", "{b}", *argv[1:]))))
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names([player, "g1"])
@@ -187,7 +182,7 @@ def test_why_names_the_limit_of_a_short_test(test: Any) -> None:
 
 @pytest.mark.parametrize("mode", list(Thoroughness))
 def test_every_gauntlet_mode_can_accept_and_reject(mode: Thoroughness) -> None:
-    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new"))
+    cluster = given(define_template(), define_game_config(), *train_candidate("new"))
     request = GauntletRun(config=CONFIG, mode=mode, model="g1", opponent="random")
     cluster.apply_steps(command := build_start_gauntlet_command(cluster.state, request, "t"))
     test, decisive = sprt.build_gauntlet_sprt(cluster.state.gauntlets["t"]), command.cap_games // 2 - 2

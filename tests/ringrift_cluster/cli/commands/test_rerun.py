@@ -17,11 +17,10 @@ from ringrift_cluster.client import Client, Invalid
 from ringrift_cluster.projects import code_versions, manifest
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import CLEARED_FAILURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, Input, Needs, PeerFacts
@@ -54,7 +53,6 @@ class FailedTraining:
         (self.checkout / "train.sh").write_text("echo 'error: old code' >&2; exit 3\n")
         facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0", memory_bytes=2**34),), feature_level=SUPPORTED_FEATURE_LEVEL)
         voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://gpu-1:8770", facts))
-        voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         self._register_project(tmp_path)
         (tmp_path / "saved").mkdir()
         (tmp_path / "saved" / "saved").write_text("C")
@@ -215,9 +213,10 @@ def test_a_pause_with_pending_work_is_one_alert(cli, voter):
     assert mentions(cli("status", "--check", code=1), "1 alert")
 
 
+@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1])
 def test_a_dismissal_needs_one_known_target_and_feature_level_5(cli, url):
     for selection in ((), ("t", "--all"), ("--all", "--type", "training")):
         cli("jobs", "dismiss", *selection, code=2)
-    assert "5" in cli("jobs", "dismiss", "--all", code=1)
+    assert str(CLEARED_FAILURES) in cli("jobs", "dismiss", "--all", code=1)
     with Client(url) as client, pytest.raises(Invalid, match="work_id"):
         client.work_dismiss()

@@ -13,16 +13,14 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.openings import describe_exhausted_book
 from ringrift_cluster.protocol.reviews import BookStatus, FaultCounts
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.plans import AbandonPlan, EndPlan
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.schema.jobs import Job
-from statemachine.types import Evidence, HoldKind, PeerFacts
+from statemachine.types import Evidence, HoldKind
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import build_pair_result, digest_of, model_file
 
@@ -33,9 +31,7 @@ BUILD_ERROR = "player b cannot play: make failed\nsearch.c:12: <b>error</b>\n\x1
 
 
 @pytest.fixture
-def client(cli: Any, voter: FakeVoter, url: str) -> Iterator[Client]:
-    facts = PeerFacts(cpu_slots=4, feature_level=5)
-    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(5))
+def client(cli: Any, url: str) -> Iterator[Client]:
     cli("settings", "seed", "demo")
     with Client(url) as client:
         yield client

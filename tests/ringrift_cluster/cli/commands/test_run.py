@@ -15,25 +15,15 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import run, run_output
 from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Problem, Unreachable
 from statemachine.commands import Command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
 from statemachine.feature_levels import COMMAND_RUNS
-from statemachine.types import Needs, PeerFacts, Scope
+from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 STDOUT, STDERR = b"out\r\xff\n" * 20_000, b"\x1b[31merr\n"
-
-
-@pytest.fixture
-def newest(voter: FakeVoter) -> FakeVoter:
-    facts = PeerFacts(cpu_slots=4, feature_level=COMMAND_RUNS)
-    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts))
-    voter.commit_commands(RaiseFeatureLevel(COMMAND_RUNS))
-    return voter
 
 
 def act_after_submission(monkeypatch: pytest.MonkeyPatch, act: Callable[[], object]) -> None:
@@ -70,18 +60,18 @@ def invoke(url: str, *words: str) -> Any:
     [("", 0, 0), ("user", 3, 3), ("timeout", 143, 124), ("lost", 0, 125), ("preempted", 143, 125)],
 )
 def test_both_streams_and_the_exit_code_arrive(
-    newest: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any, error_class: str, exit_code: int, expected: int
+    voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any, error_class: str, exit_code: int, expected: int
 ):
-    act_after_submission(monkeypatch, lambda: execute(newest, tmp_path, error_class, exit_code))
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, error_class, exit_code))
     result = invoke(url, "--", "prog", "--json", "{x}")
     assert (result.exit_code, result.stdout_bytes) == (expected, STDOUT)
     assert result.stderr_bytes == STDERR if expected < 124 else result.stderr_bytes.startswith(STDERR)
-    command = newest.machine.state.work["r"].command
+    command = voter.machine.state.work["r"].command
     assert command
     assert command.argv == ("prog", "--json", "{x}")
 
 
-def test_the_output_resumes_after_a_lost_connection(newest: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
+def test_the_output_resumes_after_a_lost_connection(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
     read_log = Client.job_log
 
     def read_one_chunk_and_fail(client: Client, *arguments: Any, **options: Any) -> Any:
@@ -91,28 +81,28 @@ def test_the_output_resumes_after_a_lost_connection(newest: FakeVoter, url: str,
 
     monkeypatch.setattr(Client, "job_log", read_one_chunk_and_fail)
     monkeypatch.setattr(run_output, "RETRY_INTERVAL_S", 0)
-    act_after_submission(monkeypatch, lambda: execute(newest, tmp_path, "", 0))
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, "", 0))
     result = invoke(url, "prog")
     assert (result.exit_code, result.stdout_bytes, result.stderr_bytes) == (0, STDOUT, STDERR)
 
 
-def test_ctrl_c_cancels_a_queued_command(newest: FakeVoter, url: str, monkeypatch: Any):
+def test_ctrl_c_cancels_a_queued_command(voter: FakeVoter, url: str, monkeypatch: Any):
     act_after_submission(monkeypatch, lambda: signal.raise_signal(signal.SIGINT))
     result = invoke(url, "--json", "prog")
     assert (result.exit_code, json.loads(result.stdout)["exit_code"]) == (130, None)
-    assert newest.machine.state.work["r"].status == "cancelled"
+    assert voter.machine.state.work["r"].status == "cancelled"
 
 
-def test_detach_prints_the_id_and_stores_the_options(newest: FakeVoter, url: str):
+def test_detach_prints_the_id_and_stores_the_options(voter: FakeVoter, url: str):
     options = ("--node", "gpu-1", "--gpus", "1", "--needs", "ram_bytes=1GiB", "--timeout", "2h", "-e", "A=b=c")
     assert invoke(url, "--detach", *options, "prog").stdout == "r\n"
-    item = newest.machine.state.work["r"]
+    item = voter.machine.state.work["r"]
     assert (item.spec.needs, item.spec.timeout_ms) == (Needs(gpus=1, ram_bytes=2**30, peers=("gpu-1",)), 7_200_000)
     assert item.command
     assert item.command.env == {"A": "b=c"}
 
 
-def test_bad_requests_queue_nothing(newest: FakeVoter, url: str):
+def test_bad_requests_queue_nothing(voter: FakeVoter, url: str):
     for options in (["--needs", "nodes=2"], ["--gpus", "1", "--needs", "gpus=2"], ["--timeout", "0"], ["-e", "A"]):
         assert invoke(url, *options, "prog").exit_code == 2
     assert invoke(url, "--node", "gpu-2", "prog").exit_code == 125
@@ -122,9 +112,10 @@ def test_bad_requests_queue_nothing(newest: FakeVoter, url: str):
         for argv, env in ((("",), {}), (("a\0",), {}), (("a",), {"A=": ""}), (("a",), {"CUDA_VISIBLE_DEVICES": "0"})):
             with pytest.raises(Invalid):
                 client.run_command(NewCommand(argv, env=env))
-    assert not newest.machine.state.work
+    assert not voter.machine.state.work
 
 
+@pytest.mark.parametrize("level", [COMMAND_RUNS - 1])
 def test_a_lower_feature_level_refuses(voter: FakeVoter, url: str):
     result = invoke(url, "prog")
     assert result.exit_code == 125
@@ -132,21 +123,21 @@ def test_a_lower_feature_level_refuses(voter: FakeVoter, url: str):
     assert not voter.machine.state.work
 
 
-def test_the_client_waits_for_the_outcome(newest: FakeVoter, url: str, tmp_path: Path):
+def test_the_client_waits_for_the_outcome(voter: FakeVoter, url: str, tmp_path: Path):
     with Client(url) as client:
         command = NewCommand(("prog",), work_id="r")
         assert [client.run_command(command).repeat for _ in range(2)] == [False, True]
         assert not client.command_status("r").finished
-        execute(newest, tmp_path, "user", 7)
+        execute(voter, tmp_path, "user", 7)
         status = client.wait_for_command("r")
         assert (status.exit_code, status.job, status.node) == (7, "r.1", "gpu-1")
         client.work_retry("r")
         assert (client.command_status("r").job, client.command_status("r").exit_code) == ("", None)
 
 
-def test_every_way_to_run_a_command_needs_an_administrator(newest: FakeVoter):
-    newest.commit_commands(RunCommand("r", ("prog",), 1_000))
-    state = newest.machine.state
+def test_every_way_to_run_a_command_needs_an_administrator(voter: FakeVoter):
+    voter.commit_commands(RunCommand("r", ("prog",), 1_000))
+    state = voter.machine.state
     assert RunCommand.required_scope is Scope.ADMIN
     assert explain_why_command_needs_admin(state, RetryWork("r"))
     assert explain_why_command_needs_admin(state, AddWork("copy", "report", template=state.work["r"].spec.template))

@@ -8,10 +8,7 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.cli.app import app
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.searches import BeginGeneration, TellCandidate
-from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.admission.test_option_searches import OLD, REFEREE, define_engine
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
@@ -64,17 +61,16 @@ def test_a_search_without_jobs_names_the_command_for_reports(cli: Any) -> None:
 
 def test_one_command_tunes_the_options_of_an_engine(cli: Any, voter: FakeVoter) -> None:
     project, config = define_engine(OLD, "10+0.1")
-    upgraded_node = JoinPeer("gpu-1", 2, "boot", "follower", "http://gpu-1:8770", PeerFacts(feature_level=5))
-    voter.commit_commands(
-        upgraded_node, RaiseFeatureLevel(5), project, change_setting("template/referee", REFEREE), config
-    )
+    voter.commit_commands(project, change_setting("template/referee", REFEREE), config)
     start = ("search", "start", "--id", "s", "--config", "chess", "--space", "Move Overhead=2..64,integer")
     assert mentions(cli(*start, "--template", "referee", "--measure", "score", code=1), "Move Overhead")
     for _ in range(2):
         cli(*start, "-p", "tc=nodes=50")
     voter.commit_commands(BeginGeneration("s", 1, (("7",),), ""), TellCandidate("s", 1, 0, "0.75"))
     cli("search", "apply", "s", "template/referee", code=1)
-    cli(*shlex.split(cli("search", "show", "s").splitlines()[-1])[1:])
+    suggestion = shlex.split(cli("search", "show", "s").splitlines()[-1])
+    assert suggestion[:3] == ["ringrift-node", "tests", "start"]
+    cli(*suggestion[1:])
     (test,) = voter.live_state().plans.values()
     assert (list(test.options.values()), test.conditions.params) == ([{"Move Overhead": "7"}], {"tc": "nodes=50"})
 

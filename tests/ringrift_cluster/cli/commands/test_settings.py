@@ -13,12 +13,13 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
 from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.types import Gpu, Needs
-from tests.ringrift_cluster.cli.calls import UPGRADED
+from statemachine.feature_levels import BASE_LEVEL, PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
+from statemachine.types import Gpu, Needs, PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
+from tests.support.state_machine import join_node
 
 
 def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: Any) -> None:
@@ -41,9 +42,8 @@ def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
         assert f'"dry_run": {typed.lower()}' in cli("settings", "get", "autoscaling")
 
 
-def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any, voter: FakeVoter) -> None:
-    (command,) = re.findall("`ringrift-node (.*?)`", DISABLED_MESSAGE)
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any) -> None:
+    (command,) = re.findall("`ringrift-node (settings change .*?)`", DISABLED_MESSAGE)
     cli(*command.split())
     assert '"enabled": true' in cli("settings", "get", "autoscaling")
 
@@ -87,20 +87,21 @@ def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: FakeV
     assert set(voter.machine.state.configs()) == {"connect4_2p", "square8_2p", "hex8_3p"}
 
 
+@pytest.mark.parametrize("level", [BASE_LEVEL])
 def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: FakeVoter) -> None:
+    voter.commit_commands(join_node("old", feature_level=BASE_LEVEL))
     shown = cli("feature-level")
-    assert mentions(shown, "2 3 gpu-1")
-    assert "ringrift-node cluster feature-level 3" not in shown
-    assert "gpu-1" in cli("feature-level", "3", code=1)
-    voter.commit_commands(UPGRADED)
-    for level in range(3, SUPPORTED_FEATURE_LEVEL + 1):
+    assert mentions(shown, "1 2 old")
+    assert "ringrift-node cluster feature-level 2" not in shown
+    assert "'old'" in cli("feature-level", "2", code=1)
+    voter.commit_commands(join_node("old", incarnation=2))
+    for level in range(BASE_LEVEL + 1, SUPPORTED_FEATURE_LEVEL + 1):
         assert f"ringrift-node cluster feature-level {level}" in cli("feature-level")
         cli("feature-level", str(level))
         assert json.loads(cli("feature-level", "--json"))["level"] == level
 
 
 def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: FakeVoter) -> None:
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "set", "controller/population", '{"enabled": false}')
     cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
     cli("settings", "remove", "controller/population")
@@ -118,31 +119,29 @@ def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: FakeVoter, tm
     assert voter.machine.state.template("probe") == replace(before, argv=("other",))
 
 
+@pytest.mark.parametrize("level", [PRICE_HISTORY - 1])
 def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, voter: FakeVoter) -> None:
     def price_after(field: str) -> float | None:
         cli("settings", "change", "machine/gpu-1", field)
         machine = json.loads(cli("settings", "show", "machine/gpu-1", "--json"))["value"]
         return float(machine["price_per_hour"]) * 100 if "price_per_hour" in machine else machine["cents"]
 
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(3))
     assert price_after("cents=200") == 200
-    assert "4" in cli("settings", "change", "machine/gpu-1", "cents=38.5", code=1)
-    cli("feature-level", "4")
+    assert str(PRICE_HISTORY) in cli("settings", "change", "machine/gpu-1", "cents=38.5", code=1)
+    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     fields = ("cents=38.5", "cents=7", "price_per_hour=0.005", "price_per_hour=2", "cents=null")
     assert [price_after(field) for field in fields] == [38.5, 7, 0.5, 200, None]
     cli("settings", "change", "machine/gpu-2", "cents=1", code=5)
 
 
-def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
-    cli: Any, voter: FakeVoter, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("level", [PRICE_HISTORY - 1])
+def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     sent, change_setting = [], Client.change_setting
 
     def record(client: Client, name: str, value: Any, **options: Any) -> Any:
         sent.append(value)
         return change_setting(client, name, value, **options)
 
-    voter.commit_commands(UPGRADED, RaiseFeatureLevel(3))
     monkeypatch.setattr(Client, "change_setting", record)
     cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
     cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
@@ -150,8 +149,8 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
 
 
 def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: FakeVoter) -> None:
-    facts = replace(UPGRADED.facts, cpu_slots=1, gpus=(Gpu("GPU-0", memory_bytes=1 << 34),))
-    voter.commit_commands(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
+    facts = PeerFacts(cpu_slots=1, gpus=(Gpu("GPU-0", memory_bytes=1 << 34),), feature_level=SUPPORTED_FEATURE_LEVEL)
+    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "", facts))
     cli("settings", "change", "billing", "currency=EUR")
     cli("settings", "change", "machine/gpu-1", "price_per_hour=3600")
     voter.commit_commands(

@@ -11,15 +11,13 @@ from ringrift_cluster.api.sprt_views import MAX_POINTS
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval
 from ringrift_cluster.client import Client
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import VoidMatch
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.plans import RecordPlanGames
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, TellCandidate
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.types import MatchResult, PeerFacts, Tally
+from statemachine.types import MatchResult, Tally
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 from tests.support.state_machine import build_pair_result, digest_of, model_file
@@ -29,9 +27,7 @@ START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
 
 
 @pytest.fixture(autouse=True)
-def _seeded(cli: Any, voter: FakeVoter) -> None:
-    facts = PeerFacts(cpu_slots=4, feature_level=4)
-    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
+def _seeded(cli: Any) -> None:
     cli("settings", "seed", "demo")
 
 

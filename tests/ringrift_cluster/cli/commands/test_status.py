@@ -20,6 +20,7 @@ from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, Syn
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.cluster import Event
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
@@ -133,7 +134,7 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
 
 
 def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_utilized(cli: Any, voter: FakeVoter) -> None:
-    facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-1", memory_bytes=2**34),))
+    facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-1", memory_bytes=2**34),), feature_level=SUPPORTED_FEATURE_LEVEL)
     voter.commit_commands(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", facts))
     voter.commit_commands(
         ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1))
@@ -146,7 +147,9 @@ def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_utilized(cli: Any,
 
 
 def test_status_names_silent_nodes_and_since_when(cli: Any, voter: FakeVoter) -> None:
-    voter.commit_commands(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", PeerFacts()))
+    voter.commit_commands(
+        JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+    )
     voter.commit_commands(LeavePeer("gpu-2", 1, "its machine was given back"))
     assert "why gpu-1" not in cli("status")
     voter.pass_time(360)
@@ -154,7 +157,16 @@ def test_status_names_silent_nodes_and_since_when(cli: Any, voter: FakeVoter) ->
     assert mentions(said, "gpu-1 6 min why")
     assert "gpu-2" not in said
     for n in range(3, 10):
-        voter.commit_commands(JoinPeer(f"gpu-{n}", 1, "boot", "follower", f"http://gpu-{n}:8770", PeerFacts()))
+        voter.commit_commands(
+            JoinPeer(
+                f"gpu-{n}",
+                1,
+                "boot",
+                "follower",
+                f"http://gpu-{n}:8770",
+                PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL),
+            )
+        )
     voter.pass_time(60)
     assert mentions(cli("status"), "3 ringrift-node nodes")
 
@@ -197,7 +209,9 @@ def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: py
 
 def test_the_list_of_nodes_has_the_disk_that_each_has_left_for_work(voter: FakeVoter, cli: Any) -> None:
     for name, free in (("gpu-2", 3 << 30), ("gpu-3", 0)):
-        facts = PeerFacts(disk_bytes=9 << 30, disk_free_bytes=free, release="0.2.0")
+        facts = PeerFacts(
+            disk_bytes=9 << 30, disk_free_bytes=free, release="0.2.0", feature_level=SUPPORTED_FEATURE_LEVEL
+        )
         voter.commit_commands(JoinPeer(name, 1, "boot", "follower", f"http://{name}:8770", facts))
     _, first, *told = cli("peers", "-o", "wide").splitlines()
     assert first.startswith("gpu-1 ")

@@ -12,7 +12,7 @@ import pytest
 from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.commands import jobs as job_commands
 from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
-from statemachine.commands.work import CancelWork, ClaimWork
+from statemachine.commands.work import AddWork, CancelWork, ClaimWork
 from statemachine.types import Needs
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -54,6 +54,7 @@ def test_an_item_names_its_files_and_needs(cli: Any, voter: FakeVoter, tmp_path:
         "--needs",
         "gpus=1,labels=x,labels=y",
     ]
+    voter.commit_commands(*(AddWork(name, "export") for name in ("w0", "w1", "sp-1")))
     cli("work", "add", "export", "--id", "e1", *options)
     row = voter.machine.state.work["e1"]
     assert [i.name for i in row.spec.inputs] == ["a"]

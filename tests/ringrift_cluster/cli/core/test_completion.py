@@ -18,6 +18,7 @@ from ringrift_cluster.cli.core import completion
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
@@ -30,11 +31,14 @@ NODE = "127.0.0.1:8770"
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     fleet = Fleet(peers=0)
     voter = FakeVoter("a", tmp_path_factory.mktemp("node"))
-    fleet.join("gpu-1", PeerFacts(cpu_slots=1))
+    fleet.join("gpu-1", PeerFacts(cpu_slots=1, feature_level=SUPPORTED_FEATURE_LEVEL))
     for _ in range(4):
         fleet.run_round()
     voter.adopt(fleet.machine)
-    voter.commit_commands(AddWork("sp-1", "export"), JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts()))
+    voter.commit_commands(
+        AddWork("sp-1", "export"),
+        JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
+    )
     voter.commit_commands(StartBranches((BranchSpec("hex8_3p.slow", "hex8_3p", "slow", {"weight": "5"}, anew=True),)))
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         yield found

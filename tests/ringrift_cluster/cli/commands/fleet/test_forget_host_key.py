@@ -19,7 +19,7 @@ from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
 from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.protocol.fleet import Fleet
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.settings import Machine
 from statemachine.types import VoterInfo
 from tests.support import state_machine as steps
@@ -79,8 +79,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
 
     voter = FakeVoter("a", tmp_path / "voter")
     voters = [VoterInfo(name, f"127.0.0.1:{n}", f"http://127.0.0.1:{n + 3}") for n, name in enumerate("abc", 1)]
-    voter.commit_commands(*(steps.join_node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
-    voter.commit_commands(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
+    voter.commit_commands(*(steps.join_node(name) for name in "abc"), ConfigureVoters(tuple(voters)))
     for name in ("a", "gpu-1", "gpu-2"):
         voter.commit_commands(
             steps.change_setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY))

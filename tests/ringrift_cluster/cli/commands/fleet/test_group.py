@@ -25,8 +25,8 @@ from ringrift_cluster.fleet.ssh import SshAccessOptions
 from ringrift_cluster.fleet.update import MachineUpdateResult, UpdateOutcome
 from ringrift_cluster.fleet.workflows.update import format_update_outcome
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import MACHINE_DETAILS, RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rental, Rentals
 from statemachine.settings.cluster import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
@@ -42,7 +42,7 @@ hosts:
 """
 #: Autoscaler observations: an untracked machine, and a machine type whose nodes fail to join.
 RENTALS = Rentals({"rented-0badcafe": Rental("", 0, 0)}, {}, {"l4": 2, "cpu": 1})
-#: From feature level 5: a machine of an earlier cluster ID, and a machine type whose nodes have no GPU.
+#: A machine of an earlier cluster ID, and a machine type whose nodes have no GPU.
 LATER_RENTALS = Rentals(
     {"rented-5c0e1f7a-1": Rental("", 0, 0)},
     types={
@@ -52,18 +52,18 @@ LATER_RENTALS = Rentals(
 
 
 @pytest.fixture
-def level() -> int:
-    return 3
+def rentals() -> Rentals:
+    return RENTALS
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
-    voter = FakeVoter("a", tmp_path)
-    facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=max(level, 3))
+def fleet(tmp_path: Path, level: int, rentals: Rentals) -> Iterator[Callable[..., str]]:
+    voter = FakeVoter("a", tmp_path, level=level)
+    facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = (JoinPeer(name, 1, "boot", "follower", "", facts) for name in ("gpu-1", "gpu-9"))
-    voter.commit_commands(*joined, RaiseFeatureLevel(level))
-    if level >= 3:
-        voter.commit_commands(change_setting("rentals", LATER_RENTALS if level >= 5 else RENTALS))
+    voter.commit_commands(*joined)
+    if level >= RENTAL_RECORDS:
+        voter.commit_commands(change_setting("rentals", rentals))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
     with serve_app(create_app(services)) as url:
@@ -102,7 +102,7 @@ def test_a_hosts_file_is_imported_compared_and_imported_again(fleet: Callable[..
     assert mentions(fleet("import", str(_bad(file)), code=2), "2 gpu-1 ssh_port")
 
 
-@pytest.mark.parametrize("level", [2])
+@pytest.mark.parametrize("level", [MACHINE_DETAILS - 1])
 def test_a_cluster_of_an_earlier_level_takes_a_hosts_file_without_what_came_later(
     fleet: Callable[..., str], tmp_path: Path
 ) -> None:
@@ -147,14 +147,14 @@ def test_operator_can_retry_a_suspended_machine_type(fleet: Callable[..., str]) 
     fleet("scaling", "--retry", "l4", code=5)
 
 
-@pytest.mark.parametrize("level", [5])
+@pytest.mark.parametrize("rentals", [LATER_RENTALS])
 def test_operator_can_retry_a_type_that_was_too_small(fleet: Callable[..., str]) -> None:
     assert mentions(fleet("scaling", "--retry", "l4", code=5), "l4 t4")
     fleet("scaling", "--retry", "t4")
     fleet("scaling", "--retry", "t4", code=5)
 
 
-@pytest.mark.parametrize("level", [5])
+@pytest.mark.parametrize("rentals", [LATER_RENTALS])
 def test_operator_can_terminate_a_machine_of_an_earlier_cluster_id(fleet: Callable[..., str]) -> None:
     fleet("terminate", "rented-89abcdef-1", code=1)
     fleet("terminate", "rented-5c0e1f7a-1")
@@ -219,8 +219,8 @@ def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, p
 
 def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_keep():
     machine = Machine(address="10.0.0.1", jump="door", folder="/data/nodes")
-    assert drop_fields_above_feature_level(machine, 2) == Machine(address="10.0.0.1")
-    assert drop_fields_above_feature_level(machine, 3) == machine
+    assert drop_fields_above_feature_level(machine, MACHINE_DETAILS - 1) == Machine(address="10.0.0.1")
+    assert drop_fields_above_feature_level(machine, MACHINE_DETAILS) == machine
 
 
 def test_unknown_machine_name_gets_a_usage_hint():

@@ -43,7 +43,7 @@ from ringrift_cluster.protocol.peers import PeerView
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from ringrift_cluster.security.secret_text import hash_secret
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import LeavePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.replica import VoterState
@@ -77,10 +77,7 @@ class Site:
             VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
             for index, (name, port) in enumerate(self.ports.items(), 1)
         ]
-        voter.commit_commands(
-            *(steps.join_node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters))
-        )
-        voter.commit_commands(*(RaiseFeatureLevel(level) for level in (2, 3)))
+        voter.commit_commands(*(steps.join_node(name) for name in NAMES), ConfigureVoters(tuple(voters)))
         voter.commit_commands(CreateToken("node:gpu-1", Scope.NODE, hash_secret("node-secret"), "gpu-1"))
         for name in NAMES:
             voter.commit_commands(steps.change_setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
@@ -178,7 +175,7 @@ def site(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: tuple[FakeVoter, str], listeners: list[socket.socket]
 ) -> Site:
     voter, url = server
-    voter.adopt(type(voter.machine)())
+    voter.adopt(FakeVoter("a", tmp_path).machine)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
     monkeypatch.setattr(NodeService, "_detect_service_manager", staticmethod(lambda: "process"))
@@ -244,7 +241,7 @@ def test_uninstall_removes_the_node_its_token_and_its_inventory_entry(site: Site
     assert state.tokens["node:gpu-1"].ended
     assert (site.folder / "gpu-1/data").is_dir()
     # The name now belongs to another machine, whose node the purge of the old machine must not affect.
-    site.voter.commit_commands(steps.join_node("gpu-1", feature_level=4))
+    site.voter.commit_commands(steps.join_node("gpu-1"))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1")
     site.voter.commit_commands(steps.change_setting("machine/gpu-1", Machine("127.0.0.2")))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1", "--purge")

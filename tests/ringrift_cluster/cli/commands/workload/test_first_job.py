@@ -9,10 +9,7 @@ import pytest
 
 from ringrift_cluster.cli.commands.workload import adoption_output
 from ringrift_cluster.client import Client
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.peers import JoinPeer
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import change_setting, define_template
 
@@ -33,8 +30,6 @@ def test_only_a_config_that_can_start_is_awaited(
     cli: Any, voter: FakeVoter, url: str, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...], waits: bool
 ) -> None:
     voter.commit_commands(
-        JoinPeer("gpu-1", 2, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, feature_level=5)),
-        RaiseFeatureLevel(5),
         define_template("run"),
         change_setting("config/othello", CONFIG),
     )

@@ -19,7 +19,7 @@ from ringrift_cluster.projects.manifest import BadProject
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import PYTHON_GAMES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts, Scope
 from tests.ringrift_cluster.api.guarded import hash_secret
 from tests.ringrift_cluster.cli.calls import runner
@@ -53,14 +53,15 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    voter = FakeVoter("a", tmp_path / "voter")
+def cluster(tmp_path: Path, level: int) -> Iterator[Cluster]:
+    voter = FakeVoter("a", tmp_path / "voter", level=level)
     node = JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
-    voter.commit_commands(RaiseFeatureLevel(4), node, CreateToken("s", Scope.SUBMIT, hash_secret("submit")))
+    voter.commit_commands(node, CreateToken("s", Scope.SUBMIT, hash_secret("submit")))
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}, token="admin"))) as url:
         yield Cluster(voter, url)
 
 
+@pytest.mark.parametrize("level", [PYTHON_GAMES - 1])
 def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,7 +75,7 @@ def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     monkeypatch.setattr(game_modules, "check_game", check_game_once)
     before = cluster.read_settings()
     cluster.create("dom", EXAMPLE, code=EXIT_REFUSED)
-    cluster.voter.commit_commands(RaiseFeatureLevel(5))
+    cluster.voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.voter.commit_commands(CreateToken("n", Scope.NODE, hash_secret("node"), "a"))
     for token in ("submit", "node"):
         assert "admin" in cluster.create("dom", EXAMPLE, token=token, code=EXIT_REFUSED)
@@ -105,7 +106,6 @@ def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
 
 @LONG
 def test_an_update_must_fit_the_models(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster.voter.commit_commands(RaiseFeatureLevel(5))
     directory = write_files(tmp_path / "game", {"rules.py": edit_example()})
     file = directory / "rules.py"
     first_version = cluster.create("dom", file)["module"]["version"]

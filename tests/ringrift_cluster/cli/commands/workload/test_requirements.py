@@ -14,7 +14,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
 from ringrift_cluster.projects.sizing import ProgramSpeed
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu, Needs
 from tests.ringrift_cluster.cli.calls import runner
@@ -66,7 +66,7 @@ LOCAL_GPUS = [
 def voter(tmp_path, server, monkeypatch):
     """A cluster without GPUs, used from a machine without GPUs."""
     voter = FakeVoter("a", tmp_path / "voter")
-    voter.commit_commands(RaiseFeatureLevel(5), join_node("cpu"))
+    voter.commit_commands(join_node("cpu"))
     server[0].replica = voter
     monkeypatch.setattr(trial_gpus, "scan_local_gpus", list)
     monkeypatch.setattr(trial, "POLL_INTERVAL_S", 0.005)

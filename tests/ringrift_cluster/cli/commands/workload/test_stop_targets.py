@@ -9,6 +9,7 @@ import pytest
 
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import STOP_TARGETS, SUPPORTED_FEATURE_LEVEL
 from tests.support.fake_voters import FakeVoter
 
 STAGES = """
@@ -26,9 +27,8 @@ run = "true {inputs:games}"
 
 
 @pytest.fixture
-def voter(tmp_path, server, monkeypatch):
-    voter = FakeVoter("a", tmp_path / "voter")
-    voter.commit_commands(RaiseFeatureLevel(4))
+def voter(tmp_path, server, monkeypatch, level):
+    voter = FakeVoter("a", tmp_path / "voter", level=level)
     server[0].replica = voter
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     return voter
@@ -51,15 +51,15 @@ def list_main_templates(voter):
 
 
 def test_a_new_project_gets_main_unless_a_stage_declares_group(cli, voter, tmp_path):
-    voter.commit_commands(RaiseFeatureLevel(5))
     assert not register(cli, "adopt", write_project(tmp_path, 'stop_target = "group"'))
     assert list_main_templates(voter) == {"p-initial", "p-selfplay", "p-evaluation"}
 
 
+@pytest.mark.parametrize("level", [STOP_TARGETS - 1])
 def test_an_older_project_keeps_group_until_it_declares_main(cli, voter, tmp_path):
     assert register(cli, "adopt", write_project(tmp_path))
     assert not list_main_templates(voter)
-    voter.commit_commands(RaiseFeatureLevel(5))
+    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert register(cli, "update", write_project(tmp_path, "nice = 3"))
     assert not list_main_templates(voter)
     assert not register(cli, "update", write_project(tmp_path, 'stop_target = "main"'))
@@ -68,7 +68,7 @@ def test_an_older_project_keeps_group_until_it_declares_main(cli, voter, tmp_pat
     assert list_main_templates(voter) == {"p-training"}
 
 
-@pytest.mark.parametrize("value", ["main", "leader"])
+@pytest.mark.parametrize(("level", "value"), [(STOP_TARGETS - 1, "main"), (SUPPORTED_FEATURE_LEVEL, "leader")])
 def test_a_value_that_the_cluster_does_not_support_is_refused(cli, voter, tmp_path, value):
     project = write_project(tmp_path, f'stop_target = "{value}"')
     assert "stop_target" in cli("workload", "adopt", project, "--no-try", code=2)
@@ -76,7 +76,6 @@ def test_a_value_that_the_cluster_does_not_support_is_refused(cli, voter, tmp_pa
 
 
 def test_only_the_trainers_of_a_ringrift_checkout_get_main(cli, voter, tmp_path):
-    voter.commit_commands(RaiseFeatureLevel(5))
     builtin_manifest = Path(manifest.__file__).with_name(manifest.FILE)
     for name in tomllib.loads(builtin_manifest.read_text())["files"]:
         (tmp_path / "checkout" / name).parent.mkdir(parents=True, exist_ok=True)

@@ -15,7 +15,6 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest
 from statemachine.commands.artifacts import DropHolder
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
@@ -53,7 +52,6 @@ class Shell:
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
     voter = FakeVoter("a", tmp_path / "voter")
-    voter.commit_commands(RaiseFeatureLevel(3))
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield Shell(url, voter)
 
