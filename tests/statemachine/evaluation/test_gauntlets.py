@@ -230,7 +230,7 @@ def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew(level):
     assert cluster.events("CandidateRejected") == []
 
 
-# --- from feature level 2 on ------------------------------------------------------------------------
+# --- against the champion ---------------------------------------------------------------------------
 
 
 def gate(floor: int = 10, cap: int = 40, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
