@@ -1,7 +1,7 @@
 """Unprivileged SSH servers on loopback: OpenSSH if it is installed, and asyncssh on every platform.
 
 Each server is a separate process, so killing it affects its child processes as it would in production. `Proxy` sits
-between client and server and can drop connections.
+between client and server and can drop connections or limit their bandwidth.
 """
 
 from __future__ import annotations
@@ -121,7 +121,8 @@ def latin_1(folder: Path) -> dict[str, str]:
 class Proxy:
     """A TCP proxy. `cut` drops the open connections, and new connections are dropped while `closed` is set."""
 
-    def __init__(self, target: int) -> None:
+    def __init__(self, target: int, bytes_per_s: float | None = None) -> None:
+        """`bytes_per_s` limits each direction, for all connections together."""
         self.closed = False
         #: Drop all connections once after this many more bytes upstream or downstream. None means never.
         self.cut_after_up: int | None = None
@@ -129,6 +130,10 @@ class Proxy:
         self.cuts = 0
         #: The number of connections that arrived while the proxy was closed.
         self.refused = 0
+        #: The number of bytes that have been forwarded, in both directions together.
+        self.forwarded_bytes = 0
+        self._bytes_per_s = bytes_per_s
+        self._link_locks = {"up": asyncio.Lock(), "down": asyncio.Lock()}
         self._target = target
         self._writers: set[asyncio.StreamWriter] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -186,6 +191,10 @@ class Proxy:
                 if left <= len(data):
                     self.cut()
                     return
+            if self._bytes_per_s:
+                async with self._link_locks[way]:
+                    await asyncio.sleep(len(data) / self._bytes_per_s)
+            self.forwarded_bytes += len(data)
             writer.write(data)
             await writer.drain()
         raise ConnectionResetError
