@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import os
 import resource
 import socket
 import ssl
@@ -26,6 +25,8 @@ from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work
 from tests.ringrift_cluster.raft.test_tls import Certified
 from tests.ringrift_cluster.raft.test_transport import run
 from tests.support.waiting import wait_until_async
+
+LONG = pytest.mark.long("test-fuzz")
 
 
 def connection(origin: str, *, greeted: bool = False) -> UnauthenticatedConnection:
@@ -111,17 +112,24 @@ def crowd(port: int, count: int, held: list[socket.socket], context: ssl.SSLCont
 
 class TestAFlood:
     @pytest.mark.parametrize(
-        ("cluster_kind", "known", "usual"),
-        [(Loopback, False, 2000), (Certified, False, 400), (Certified, True, 150)],
-        ids=["plain", "TLS without a handshake", "a certificate of no voter"],
+        ("cluster_kind", "known", "connections"),
+        [
+            pytest.param(Loopback, False, 2_000, id="plain"),
+            pytest.param(Certified, False, 400, id="TLS without a handshake"),
+            pytest.param(Certified, True, 150, id="a certificate of no voter"),
+            pytest.param(Loopback, False, 10_000, id="large, plain", marks=LONG),
+            pytest.param(Certified, False, 10_000, id="large, TLS without a handshake", marks=LONG),
+            # A handshake costs far more than a connection, so this flood is smaller.
+            pytest.param(Certified, True, 2_000, id="large, a certificate of no voter", marks=LONG),
+        ],
     )
     def test_voters_reconnect_and_commit_during_a_connection_flood(
-        self, tmp_path, cluster_kind, known, usual, monkeypatch
+        self, tmp_path, cluster_kind, known, connections, monkeypatch
     ):
         # On a busy machine, connections open slowly, and the first ones would time out before the limit is reached.
         monkeypatch.setattr(transport, "HANDSHAKE_TIMEOUT_S", 60.0)
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", usual)), hard - 500)
+        count = min(connections, hard - 500)
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         held: list[socket.socket] = []
 

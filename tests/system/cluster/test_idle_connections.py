@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import resource
 import socket
 import ssl
@@ -16,6 +15,7 @@ import pytest
 
 from ringrift_cluster.connections.limits import ConnectionLimits
 from ringrift_cluster.security.tls import client_context
+from tests.support.node_launchers import build_launcher, set_idle_timeout
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
@@ -34,6 +34,8 @@ def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess
     cluster = TestCluster(tmp_path, voters=1, followers=0, cpu_slots=0)
     cluster.configure_nodes()
     one = cluster.nodes["v1"]
+    # On a slow machine, the first connections would otherwise time out before the limit is reached.
+    one.launcher = build_launcher(set_idle_timeout, 3_600.0)
     if request.param == "https":
         authority = Authority(tmp_path / "pki")
         files = authority.issue("v1")
@@ -96,14 +98,13 @@ def number(node: NodeProcess, name: str) -> float:
 
 
 def test_10000_idle_connections_use_bounded_memory_and_block_no_client(node: NodeProcess, many_files: int) -> None:
-    count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", "10000")), many_files - 500)
+    count = min(10_000, many_files - 500)
     if count <= CAP:
         pytest.skip(f"unsupported here: {count} connections are within the cap of {CAP}; raise the limit of open files")
     assert node.process is not None
     process = psutil.Process(node.process.pid)
     before, slowest = process.memory_info().rss, 0.0
     held: list[socket.socket] = []
-    started_s = time.monotonic()
     try:
         for at in range(count):
             held.append(asked_once(node))
@@ -121,8 +122,6 @@ def test_10000_idle_connections_use_bounded_memory_and_block_no_client(node: Nod
         assert shown <= CAP
         assert grown < CAP * MOST_BYTES[kind] + (64 << 20)
         assert node.get("/status")["ready"]
-        if not cut and time.monotonic() - started_s > ConnectionLimits().idle_s:
-            pytest.skip(f"unsupported here: the idle timeout closed connections before {CAP} could be opened")
         assert cut > 0
         assert shown > CAP * 0.9
     finally:

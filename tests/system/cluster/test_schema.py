@@ -1,23 +1,26 @@
 """Sends valid and invalid requests, generated from the OpenAPI document, to a running voter and a follower.
 
-`make test` sends one valid request to each operation and an invalid one to a sample of them. `make test-fuzz` sends
-many of both kinds (`RINGRIFT_FUZZ_EXAMPLES`). schemathesis is imported lazily, because every worker collects this
-module.
+`make test-system` sends one valid request to each operation and invalid requests to a sample of them. `make test-fuzz`
+has a case for each operation, which sends up to `RINGRIFT_FUZZ_EXAMPLES` requests to each node. schemathesis is
+imported lazily, because every worker collects this module.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from functools import cache
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, TextIO
 
 import msgspec
 import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from tests.support.node_processes import TestCluster
-from tests.support.waiting import wait_until
+from tests.support.endpoints import ENDPOINTS
+from tests.support.node_launchers import allow_connections_only_to, build_launcher
+from tests.support.node_processes import NodeProcess, TestCluster
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 if TYPE_CHECKING:
     import requests
@@ -26,20 +29,19 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.cluster
 
 EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
+EXAMPLES_PER_MODE = max(EXAMPLES // 2, 1)
 TOKEN = "the token of this test"
 WITH_TOKEN = {"authorization": f"Bearer {TOKEN}"}
+REQUEST_TIMEOUT_S = 30 * TIMEOUT_SCALE
 LONG = pytest.mark.long("test-fuzz")
 #: Error codes that are allowed in 502, 503 and 504 responses.
 UNAVAILABLE = {
     "no_leader", "stale", "read_only", "halted", "not_ready", "outcome_unknown", "unreachable", "no_channel",
 }  # fmt: skip
 #: Operations that by design stop the node, run arbitrary commands, or stream until the client disconnects.
-NOT_CALLED = {
-    ("POST", "/admin/shutdown"),
-    ("POST", "/admin/restart"),
-    ("POST", "/workload/try"),
-    ("GET", "/relay/channel"),
-}
+NOT_CALLED = {"POST /admin/shutdown", "POST /admin/restart", "POST /workload/try", "GET /relay/channel"}
+OPERATIONS = [str(endpoint) for endpoint in ENDPOINTS if str(endpoint) not in NOT_CALLED]
+WRITES = [name for name in OPERATIONS if not name.startswith(("GET ", "HEAD "))]
 
 
 def packed(context: object, value: object) -> bytes:
@@ -49,14 +51,26 @@ def packed(context: object, value: object) -> bytes:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     made = TestCluster(tmp_path_factory.mktemp("schema"), voters=1, followers=1, token=TOKEN)
+    made.configure_nodes()
+    addresses = [(node.host, node.port) for node in made.nodes.values()]
+    for node in made.nodes.values():
+        # Generated requests contain arbitrary addresses, for example that of a new voter.
+        node.launcher = build_launcher(allow_connections_only_to, *addresses)
     try:
-        made.start()
+        made.start_nodes()
         # Each node creates its own token after startup.
         voter = made.nodes["v1"]
         wait_until(lambda: voter.get("/tokens")["total"] == 2, "the tokens of both nodes")
         yield made
     finally:
         made.stop()
+
+
+@pytest.fixture(scope="module")
+def logs(cluster: TestCluster) -> Iterator[list[TextIO]]:
+    """Open the nodes' logs. Each case reads only the new lines, so that a traceback fails only one case."""
+    with ExitStack() as stack:
+        yield [stack.enter_context(node.log_path.open(errors="replace")) for node in cluster.nodes.values()]
 
 
 def short(case: Case) -> Case:
@@ -74,16 +88,19 @@ def short(case: Case) -> Case:
     return case
 
 
-@cache
-def operations(url: str) -> list[Any]:
-    """Load the operations of a node once; each caches its strategies, which are expensive to build."""
+@pytest.fixture(scope="module")
+def operations(cluster: TestCluster) -> dict[str, Any]:
+    """Load the operations once for both nodes; each caches its strategies, which are expensive to build."""
     import schemathesis
 
+    url = cluster.nodes["v1"].url
     schemathesis.serializer("application/msgpack")(packed)
     schema = schemathesis.openapi.from_url(f"{url}/openapi.json", headers=WITH_TOKEN)
     schema.config.update(base_url=url)
-    loaded = [result.ok() for result in schema.get_all_operations()]
-    return [operation for operation in loaded if (operation.method.upper(), operation.path) not in NOT_CALLED]
+    operations = {result.ok().label: result.ok() for result in schema.get_all_operations()}
+    assert operations.keys() == {*OPERATIONS, *NOT_CALLED}
+    assert cluster.nodes["f1"].get("/openapi.json") == cluster.nodes["v1"].get("/openapi.json")
+    return operations
 
 
 def fuzz(selected: list[Any], mode: str, examples: int, judge: Callable[[requests.Session, Case], None]) -> None:
@@ -113,11 +130,11 @@ def fuzz(selected: list[Any], mode: str, examples: int, judge: Callable[[request
             ask()
 
 
-def conforms(session: requests.Session, case: Case) -> None:
+def assert_response_conforms(node: NodeProcess, session: requests.Session, case: Case) -> None:
     from schemathesis.checks import not_a_server_error
     from schemathesis.specs.openapi import checks
 
-    answer = case.call(session=session, headers=WITH_TOKEN, timeout=10)
+    answer = case.call(base_url=node.url, session=session, headers=WITH_TOKEN, timeout=REQUEST_TIMEOUT_S)
     if answer.status_code in (502, 503, 504):
         assert answer.json()["code"] in UNAVAILABLE, answer.text
     else:
@@ -131,36 +148,30 @@ def conforms(session: requests.Session, case: Case) -> None:
     case.validate_response(answer, checks=documented)
 
 
+def assert_nodes_are_healthy(cluster: TestCluster, logs: list[TextIO]) -> None:
+    new_lines = "".join(log.read() for log in logs)
+    assert "Traceback" not in new_lines, new_lines
+    for node in cluster.nodes.values():
+        assert node.alive, new_lines
+        assert node.get("/health")["healthy"], new_lines
+
+
+# This test comes first, because accepted requests make the controllers add rows at any later time.
 @pytest.mark.parametrize(
-    ("node", "mode", "stride", "examples"),
+    ("names", "examples"),
     [
-        ("v1", "positive", 1, 1),
-        ("v1", "negative", 10, 3),
-        ("f1", "positive", 5, 1),
-        *(
-            pytest.param(node, mode, 1, EXAMPLES // 2, marks=LONG)
-            for node in ("v1", "f1")
-            for mode in ("positive", "negative")
-        ),
+        pytest.param(WRITES, 1, id="all"),
+        *(pytest.param([name], EXAMPLES_PER_MODE, id=name, marks=LONG) for name in WRITES),
     ],
 )
-def test_no_request_crashes_a_node_and_responses_match_the_schema(
-    cluster: TestCluster, node: str, mode: str, stride: int, examples: int
+def test_without_the_token_nothing_is_written(
+    cluster: TestCluster, operations: dict[str, Any], names: list[str], examples: int
 ) -> None:
-    fuzz(operations(cluster.nodes[node].url)[::stride], mode, examples, conforms)
-    assert len(cluster.list_running_nodes()) == 2
-    for one in cluster.list_running_nodes():
-        assert one.get("/health")["healthy"], one.log
-        assert "Traceback" not in one.log
-
-
-@pytest.mark.parametrize("examples", [1, pytest.param(EXAMPLES // 2, marks=LONG)])
-def test_without_the_token_nothing_is_written(cluster: TestCluster, examples: int) -> None:
     refused: list[int] = []
 
     def judge(session: requests.Session, case: Case) -> None:
         for headers in ({}, {"authorization": "Bearer wrong"}):
-            answer = case.call(session=session, headers=headers, timeout=10)
+            answer = case.call(session=session, headers=headers, timeout=REQUEST_TIMEOUT_S)
             assert answer.status_code == 401, f"{case.method} {case.path} answered {answer.status_code}"
             refused.append(answer.status_code)
 
@@ -174,7 +185,42 @@ def test_without_the_token_nothing_is_written(cluster: TestCluster, examples: in
         return [settings, *(set(voter.get(f"/state/dump?table={table}")["tables"][table]) for table in tables)]
 
     before = made()
-    writes = [operation for operation in operations(voter.url) if operation.method.upper() not in ("GET", "HEAD")]
-    fuzz(writes, "positive", examples, judge)
+    fuzz([operations[name] for name in names], "positive", examples, judge)
     assert refused
     assert made() == before
+
+
+@pytest.mark.parametrize(
+    ("node", "mode", "stride", "examples"),
+    [("v1", "positive", 1, 1), ("v1", "negative", 10, 3), ("f1", "positive", 5, 1)],
+)
+def test_no_request_crashes_a_node_and_responses_match_the_schema(
+    cluster: TestCluster,
+    operations: dict[str, Any],
+    logs: list[TextIO],
+    node: str,
+    mode: str,
+    stride: int,
+    examples: int,
+) -> None:
+    sample = [operations[name] for name in OPERATIONS[::stride]]
+    fuzz(sample, mode, examples, partial(assert_response_conforms, cluster.nodes[node]))
+    assert_nodes_are_healthy(cluster, logs)
+
+
+@LONG
+@pytest.mark.parametrize("name", OPERATIONS)
+def test_operation_answers_generated_requests_as_documented(
+    cluster: TestCluster, operations: dict[str, Any], logs: list[TextIO], name: str
+) -> None:
+    nodes = list(cluster.nodes.values())
+
+    def send_to_both_nodes(session: requests.Session, case: Case) -> None:
+        for node in nodes:
+            assert_response_conforms(node, session, case)
+        # The second node sees a repeated write, so the nodes take turns at being first.
+        nodes.reverse()
+
+    for mode in ("positive", "negative"):
+        fuzz([operations[name]], mode, EXAMPLES_PER_MODE, send_to_both_nodes)
+    assert_nodes_are_healthy(cluster, logs)
