@@ -18,7 +18,7 @@ from tests.support.next_release import LEVEL, Salute
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.system]
 
 
 class Next(NodeProcess):

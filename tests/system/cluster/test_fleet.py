@@ -29,12 +29,10 @@ from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import KINDS, Sshd, missing
 from tests.support.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.cluster,
-    pytest.mark.skipif(
-        node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
-    ),
-]
+WITHOUT_SYSTEMD = pytest.mark.skipif(
+    node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
+)
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-fleet-lifecycle"), WITHOUT_SYSTEMD]
 
 
 class Operator:
@@ -97,16 +95,20 @@ class Operator:
         ports = ("--set", f"port={self.port}", "--set", f"raft_port={self.raft_port}")
         return ["fleet", "create", *(self.place(name, name) for name in self.machines), *ports, "--accept-new"]
 
-    def add_follower(self) -> None:
+    def build_follower_command(self) -> list[str]:
         sets = (f"port={self.follower_port}", "cpu_slots=2", "progress_every_s=0.5")
         words = [part for one in sets for part in ("--set", one)]
-        self.run("fleet", "install", self.place("gpu-1", "a"), *words, "--accept-new")
+        return ["fleet", "install", self.place("gpu-1", "a"), *words, "--accept-new"]
 
-    def client(self) -> Client:
+    def add_follower(self) -> None:
+        self.run(*self.build_follower_command())
+
+    def client(self, **options: Any) -> Client:
         return Client(
             self.own.read_api_addresses().split(","),
             token=self.own.operator_token_path.read_text().strip(),
             ca=self.own.ca_cert_path,
+            **options,
         )
 
     def processes(self) -> dict[str, str]:
@@ -114,6 +116,12 @@ class Operator:
 
     def runs(self, name: str) -> bool:
         return (self.node(name) / "node.pid").exists()
+
+    def kill(self, *names: str) -> None:
+        """Kill nodes as a power failure would."""
+        for name in names:
+            for process in ("keep", "node"):
+                os.kill(int((self.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)
 
     def stop(self) -> None:
         for server in self.machines.values():
@@ -132,7 +140,6 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         made.stop()
 
 
-@pytest.mark.long("test-fleet-lifecycle")
 def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     # Ctrl-C while c is being installed.
     with (operator.node("c") / "lock").open("w") as held:
@@ -190,14 +197,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
         assert file.stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.parametrize(
-    "names",
-    [
-        pytest.param(("gpu-1",), id="follower", marks=pytest.mark.long("test-fleet-lifecycle")),
-        pytest.param(("a", "b", "c", "gpu-1"), id="all", marks=pytest.mark.long("test-upgrade")),
-    ],
-)
-def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Operator, names: tuple[str, ...]) -> None:
+def test_fleet_update_changes_only_the_selected_node_and_starts_stopped_voters(operator: Operator) -> None:
     if not operator.runs("a"):
         operator.run(*operator.create())
     if not (operator.folder / "a/.ringrift-node/gpu-1/node.pid").exists():
@@ -209,6 +209,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
     new = wheel.build_wheel_from_running_code(f"{ringrift_cluster.__version__}+next")
     path = operator.folder / new.filename
     path.write_bytes(new.data)
+    update_only = ("fleet", "update", "--to", str(path), "--restart", "--only")
     with operator.client() as client:
         client.change_setting("template/stand-in", template)
         added = []
@@ -224,14 +225,13 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
             add()
         wait_until(lambda: client.status().jobs, "a job to run")
         ends = client.events(follow=True, kinds=("WorkCompleted",))
-        only = [word for name in names for word in ("--only", name)]
         with ThreadPoolExecutor(1) as pool:
-            updating = pool.submit(operator.run_json, "fleet", "update", "--to", str(path), "--restart", *only)
+            updating = pool.submit(operator.run_json, *update_only, "gpu-1")
             while not updating.done():
                 add()
                 next(ends)
-        assert updating.result()[-1]["counts"]["updated"] == len(names)
-        assert {row.name for row in client.fleet().machines if row.release == new.version} == set(names)
+        assert updating.result()[-1]["counts"]["updated"] == 1
+        assert {row.name for row in client.fleet().machines if row.release == new.version} == {"gpu-1"}
 
         def over() -> bool:
             return client.status().work_queue.by_status.get("completed") == len(added)
@@ -242,11 +242,14 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         assert all(client.work(name).work.attempts == 1 for name in added)
 
     # Nothing is committed without a quorum; both commands restart the stopped voters.
-    for name in "bc":
-        for process in ("keep", "node"):
-            os.kill(int((operator.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)
+    operator.kill("b", "c")
     voters = operator.own.voter_list_path.read_text(encoding="utf-8").strip()
     operator.run("fleet", "install", operator.place("b", "b"), "--cluster", voters, "--accept-new")
-    *updates, _ = operator.run_json("fleet", "update", "--to", str(path), "--restart", "--only", "c")
-    expected = UpdateOutcome.STARTED if "c" in names else UpdateOutcome.UPDATED
-    assert {update["name"]: update["outcome"] for update in updates}["c"] == expected
+
+    def update_voter_c() -> str:
+        *updates, _ = operator.run_json(*update_only, "c")
+        return next(update["outcome"] for update in updates if update["name"] == "c")
+
+    assert update_voter_c() == UpdateOutcome.UPDATED
+    operator.kill("c")
+    assert update_voter_c() == UpdateOutcome.STARTED

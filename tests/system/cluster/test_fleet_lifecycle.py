@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
-import os
 import shutil
-import signal
 import ssl
 import subprocess
 import sys
@@ -25,18 +23,11 @@ from ringrift_cluster.fleet.certificate_files import read_key_pair
 from ringrift_cluster.security.certs import find_hosts_missing_from_browser_ca, issue_certificate
 from tests.support.libraries import lend_libraries
 from tests.support.node_processes import free_ports
-from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_fleet import Operator
+from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD, Operator
 
-pytestmark = [
-    pytest.mark.cluster,
-    pytest.mark.long("test-fleet-lifecycle"),
-    pytest.mark.skipif(
-        node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
-    ),
-]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-fleet-lifecycle"), WITHOUT_SYSTEMD]
 
 
 class Lifecycle(Operator):
@@ -64,12 +55,6 @@ class Lifecycle(Operator):
 
     def pid(self, name: str) -> int:
         return int((self.node(name) / "node.pid").read_text())
-
-    def kill(self, *names: str) -> None:
-        """Kill nodes as a power failure would."""
-        for name in names:
-            for process in ("keep", "node"):
-                os.kill(int((self.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)
 
     def wait_for(self, voters: str, *followers: str) -> None:
         """Wait until exactly these voters are up to date, and the followers have sent a new heartbeat."""
