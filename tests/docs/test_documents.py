@@ -23,7 +23,7 @@ from statemachine.settings import codec as settings_codec
 from tests.compat.released.interface import answers, metrics, variables
 from tests.docs.reference.monitoring import metrics_page
 from tests.support.endpoints import ENDPOINTS
-from tests.support.long_checks.catalog import MAKEFILES
+from tests.support.release_check.catalog import MAKEFILES
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
