@@ -77,6 +77,10 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
     async with Certified(tmp_path) as cluster:
         await cluster.start()
         await cluster.wait_for_other_voters()
+        # Replication does not need the link between the two voters that do not lead, so that link can open later.
+        await wait_until_async(
+            lambda: all(voter.counters.connections >= 2 for voter in cluster.running.values()), "all links to open"
+        )
         connections = {name: voter.counters.connections for name, voter in cluster.running.items()}
         cluster.authority.issue("a")
         cluster.tls["a"].refresh()
