@@ -9,7 +9,7 @@ from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.plans import OneSidedSprt, StartPlan2
 from statemachine.types import Format
 from tests.simulation.cluster.directed.runner import DirectedRun
-from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.machines import Defect, Machine, build_facts
 from tests.simulation.cluster.scenario import (
     SOLO_CONFIG,
 )
@@ -57,13 +57,17 @@ def void_games_of_finished_test(run: DirectedRun) -> None:
 def _play_beside_bad_node(run: DirectedRun, defect: Defect) -> None:
     _train_players(run)
     run.add_bad_node(defect)
-    run.run_for(minutes=5)  # The oracle then counts the healthy nodes as available.
-    _start_test(run)
+    run.run_for(minutes=5)  # The oracle then counts the healthy node as available.
+    # With close hypotheses, the first job of the healthy node cannot decide the test alone.
+    _start_test(run, elo_margin=10)
+    run.run_for(minutes=20)
+    # A test waits for a third node if the results of two nodes conflict.
+    run.add_node(Machine("gpu-2", build_facts("gpu-2", gpus=1)))
     _wait_for_end_of_test(run)
 
 
 def _train_players(run: DirectedRun) -> None:
-    run.start_cluster()
+    run.start_cluster(gpu_nodes=1)
     run.add_config()
     run.train_and_pause(generations=1)
 

@@ -21,8 +21,9 @@ def stall_until_growth_starts(run: DirectedRun) -> None:
     run.programs.elo_shortfalls = (4 * 400 + 200,)
     config = build_growing_config()
     assert config.network is not None
+    network = replace(config.network, max_channels=8, max_blocks=0)  # The network can grow only once.
     # The config has used little machine time, so the default share would not pay for an attempt.
-    run.send(change_setting(SETTING, replace(config, network=replace(config.network, attempt_percent=1_000))))
+    run.send(change_setting(SETTING, replace(config, network=replace(network, attempt_percent=1_000))))
     run.wait_until(lambda: FIRST_ATTEMPT in run.state.branches)
 
 

@@ -28,6 +28,8 @@ def restore_backup_without_newest_state(run: DirectedRun) -> None:
 def recover_superseded_state(run: DirectedRun) -> None:
     """A node returns after the restore with a state that retention deleted during its outage."""
     _back_up_paused_config(run)
+    # The gate rejects the models, because the state of a former champion may be retained.
+    run.programs.elo_gains = (-150,)
     run.train_and_pause(generations=1)
     old_state = run.list_files(TRAINING_STATE)[-1]
     holder = run.add_holder("holder", old_state)
@@ -38,6 +40,7 @@ def recover_superseded_state(run: DirectedRun) -> None:
     run.administrator.restore()
     holder.power_on()
     run.wait_until(lambda: old_state in holder.disk.orphans)
+    run.wait_until(lambda: all(peer.orphans for peer in run.state.peers.values()))
     # Directly after a listing, retention runs before the node can notice the registration.
     run.wait_until(lambda: run.world.is_due_every(LISTING_MINUTES))
     run.administrator.finish_restore()
@@ -68,7 +71,7 @@ def restore_backup_without_rented_machine(run: DirectedRun) -> None:
 
 def _back_up_paused_config(run: DirectedRun) -> None:
     run.start_cluster()
-    run.add_config()
+    run.add_config(promote="test")
     run.wait_for_champion()
     run.send(PauseConfig(SOLO_CONFIG))
     run.administrator.back_up()
