@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import os
 import resource
 import socket
 import ssl
@@ -27,6 +28,8 @@ from tests.ringrift_cluster.raft.test_transport import run
 from tests.support.waiting import wait_until_async
 
 LONG = pytest.mark.long("test-fuzz")
+#: Ten thousand TLS handshakes take minutes, so a run with fewer than 50 examples has a smaller flood.
+HANDSHAKES = min(200 * int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100")), 10_000)
 
 
 def connection(origin: str, *, greeted: bool = False) -> UnauthenticatedConnection:
@@ -119,8 +122,7 @@ class TestAFlood:
             pytest.param(Certified, True, 150, id="a certificate of no voter"),
             pytest.param(Loopback, False, 10_000, id="large, plain", marks=LONG),
             pytest.param(Certified, False, 10_000, id="large, TLS without a handshake", marks=LONG),
-            # A handshake costs far more than a connection, so this flood is smaller.
-            pytest.param(Certified, True, 2_000, id="large, a certificate of no voter", marks=LONG),
+            pytest.param(Certified, True, HANDSHAKES, id="large, a certificate of no voter", marks=LONG),
         ],
     )
     def test_voters_reconnect_and_commit_during_a_connection_flood(
