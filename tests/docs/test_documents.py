@@ -213,8 +213,9 @@ def options_of(command: Any) -> set[str]:
     return {name for p in command.params for name in (*p.opts, *p.secondary_opts)}.union(*below)
 
 
-#: Options of other programs: curl, systemctl, a built-in workload, a template's script, the simulation and a benchmark.
+#: Options of other programs, such as curl, pytest, a built-in workload, the simulation and a benchmark.
 FOREIGN_OPTIONS = {
+    "--long",
     "--distributed",
     "--max-restarts",
     "--db={each:games}",
