@@ -22,6 +22,7 @@ PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8")
 
 
 @pytest.mark.cluster
+@pytest.mark.system
 def test_every_example_of_the_python_client_runs(tmp_path: Path) -> None:
     (worker,) = (program for program in PROGRAMS if "work_claim" in program)
     # The example that reads the files of `fleet create` needs a cluster with TLS.
@@ -94,6 +95,7 @@ print(f"{wins} won, {games - wins} lost, 0 drawn")""",
 
 
 @pytest.mark.cluster
+@pytest.mark.system
 def test_the_engine_of_the_guide_gets_a_better_model(tmp_path: Path) -> None:
     guide = (ROOT / "docs" / "training" / "engine.md").read_text(encoding="utf-8")
     stages = re.findall(r"^ *```toml\n(.*?)^ *```", guide, re.DOTALL | re.M)[0]

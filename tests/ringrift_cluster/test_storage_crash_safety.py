@@ -62,6 +62,7 @@ def killed(
 
 
 @pytest.mark.parametrize("step", STEPS)
+@pytest.mark.system
 def test_kill_leaves_no_partial_file_and_a_restart_completes_the_step(
     step: str, killed: tuple[Path, dict[str, list[int]]]
 ) -> None:

@@ -53,6 +53,7 @@ def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:  # noqa
         browser.get("about:blank")
 
 
+@pytest.mark.system
 def test_headings_and_dialogs(page: Page, url: str, snapshot: SnapshotAssertion) -> None:  # noqa: F811
     lines = []
     for address in (*VIEWS, *DIALOGS):
@@ -69,6 +70,7 @@ def test_headings_and_dialogs(page: Page, url: str, snapshot: SnapshotAssertion)
     assert "\n".join(lines) == snapshot
 
 
+@pytest.mark.system
 def test_conclusions(page: Page, url: str, snapshot: SnapshotAssertion) -> None:  # noqa: F811
     page.open(f"{url}/health")  # any document can import the modules
     text = "\n".join(page.browser.execute_async_script(CONCLUSIONS)).replace(url.removeprefix("http://"), "HOST")

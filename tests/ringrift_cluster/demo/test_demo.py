@@ -131,6 +131,7 @@ def test_shutdown_finds_the_workload_of_a_recently_crashed_node(tmp_path: Path) 
     assert nodes.terminate_job_processes() == 0
 
 
+@pytest.mark.system
 def test_node_exits_if_its_parent_died_before_the_first_check(tmp_path: Path) -> None:
     port = free_block(2)
     with subprocess.Popen([sys.executable, "-c", ""]) as parent:
@@ -149,6 +150,7 @@ def test_node_exits_if_its_parent_died_before_the_first_check(tmp_path: Path) ->
     assert "reason=parent_gone" in log.read_text()
 
 
+@pytest.mark.system
 def test_demo_ignores_credentials_of_another_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     token = tmp_path / "me"
     token.write_text("the token of somebody")

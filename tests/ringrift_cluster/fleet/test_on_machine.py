@@ -35,6 +35,7 @@ def prepare(node: NodeInstallation, made: Wheel, settings: Any = None, **files: 
     return bool(node.install_release(given, made.filename, made.release, settings=settings)["changed"])
 
 
+@pytest.mark.system
 def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: NodeInstallation) -> None:
     first, second = wheel_of("1.0"), wheel_of("2.0")
     for settings in (None, {}):
@@ -65,6 +66,7 @@ def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: NodeIn
         node.switch_release({}, "3.0-0", restart=False)
 
 
+@pytest.mark.system
 def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
     node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -94,6 +96,7 @@ def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
     assert looks == 1
 
 
+@pytest.mark.system
 def test_an_installation_waits_for_the_one_that_is_under_way(
     node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -55,6 +55,7 @@ for number in range(200):
 """
 
 
+@pytest.mark.system
 def test_concurrent_first_decoding_of_types_does_not_crash() -> None:
     code = RACE.replace("KNOW", "interpreter_tuning.initialize_msgspec_types()")
     root = Path(__file__).parents[3]
@@ -69,6 +70,7 @@ def test_all_types_of_commands_settings_and_results_are_known() -> None:
     assert {AddWork, Template, ResultFile, Local} <= set(interpreter_tuning.initialize_msgspec_types())
 
 
+@pytest.mark.system
 def test_a_node_process_holds_no_library_of_the_workloads() -> None:
     code = "import sys, ringrift_cluster.node.process; print({'torch', 'numpy', 'scipy'} & set(sys.modules))"
     said = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120, check=True)

@@ -152,6 +152,7 @@ async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, caps
     assert "a newer process of f1 has joined" in capsys.readouterr().err
 
 
+@pytest.mark.system
 def test_a_voter_writes_snapshots_as_often_as_it_is_told(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path / "v1")
     often = replace(voter, flags=("--snapshot-every-entries", "100"))
@@ -233,6 +234,7 @@ def test_a_node_that_waits_to_be_let_in_answers_why(tmp_path: Path) -> None:
         assert follower.terminate() == 0
 
 
+@pytest.mark.system
 def test_a_disk_that_hangs_does_not_keep_a_node_from_leaving(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path)
     with hanging(voter, hang_on_disk) as hanging_node:
@@ -242,6 +244,7 @@ def test_a_disk_that_hangs_does_not_keep_a_node_from_leaving(tmp_path: Path) -> 
     assert "event=node_left" in voter.log
 
 
+@pytest.mark.system
 def test_restart_with_a_hung_disk_is_left_to_the_service_manager(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path)
     with hanging(voter, hang_on_disk) as hanging_node:
@@ -294,6 +297,7 @@ def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> 
         assert hanging_node.wait(10) == 128 + signal.SIGINT
 
 
+@pytest.mark.system
 def test_a_hangup_ends_no_node_at_any_time(tmp_path: Path) -> None:
     voter = replace(lone_voter(tmp_path / "data"), log_file=tmp_path / "log")
     voter.start()
@@ -371,6 +375,7 @@ def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_i
     asyncio.run(asyncio.wait_for(go(), 40))
 
 
+@pytest.mark.system
 def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path)
     screen, terminal = pty.openpty()

@@ -90,6 +90,7 @@ def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_
         assert manifest.build_game_config(loop, "race_2p").gate.cap_games == cap
 
 
+@pytest.mark.system
 def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> None:
     flaws = {
         'open(given["blue"])': 'open(given["blue"], "a")',
@@ -104,6 +105,7 @@ def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> No
     assert (selfplay.games_per_job, selfplay.job_ms) == (7, 0)
 
 
+@pytest.mark.system
 def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_path: Path) -> None:
     # The games are identical only when the model is the same.
     changes = {" chance={seed}": "", 'random.seed(given["chance"])': 'random.seed(open(given["net"]).read())'}
@@ -111,6 +113,7 @@ def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_p
     assert "{seed}" in "; ".join(found.notes)
 
 
+@pytest.mark.system
 def test_model_readable_only_by_training_is_invalid(tmp_path: Path) -> None:
     _, found = found_in(tmp_path, {'"weights " + str': '"wheights " + str'})
     (failed,) = found.failed

@@ -249,12 +249,15 @@ async def test_log_client_disconnect_closes_the_relayed_request(pair: Pair) -> N
 
 async def test_interrupted_log_does_not_appear_complete(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringrift_cluster.api.routes.jobs.RESUME_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("ringrift_cluster.api.routes.jobs.RESUME_INTERVAL_S", 0.01)
     monkeypatch.setattr("ringrift_cluster.api.forward.RETRY_S", 0.0)
     pair.log("one\n", ended=False)
     with pytest.raises(httpx.RemoteProtocolError):
         async with pair.client.stream(
             "GET", "/jobs/far.1/log", params={"follow": "true"}, headers=bearer("read"), timeout=20
         ) as answer:
+            # The voter may try to resume the log before it notices that the channel is closed.
+            monkeypatch.setattr("ringrift_cluster.relay.server.RESPONSE_HEADER_TIMEOUT_S", 0.1)
             async for _ in answer.aiter_bytes():
                 pair.task.cancel()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from executors.agent.interactive import trial, trial_gpus
+from executors.agent.interactive import trial_gpus
 from executors.jobs.checkpoint_archive import pack_checkpoint_directory
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.client import Client, Invalid
@@ -98,7 +98,6 @@ class FailedTraining:
 
 @pytest.fixture
 def training(voter, server, tmp_path, monkeypatch) -> FailedTraining:
-    monkeypatch.setattr(trial, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     failed = FailedTraining(voter, server[0], tmp_path)
     monkeypatch.chdir(failed.checkout)

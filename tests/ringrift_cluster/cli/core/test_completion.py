@@ -135,6 +135,7 @@ def test_a_shell_that_was_told_once_completes_names(url: str, tmp_path: Path, mo
 @pytest.mark.parametrize(
     "before", [b"# caf\xe9", b"fpath+=$ZDOTDIR/.zfunc; autoload -Uz compinit; compinit -u\n"], ids=["latin-1", "0.3.0"]
 )
+@pytest.mark.system
 def test_every_tab_press_of_a_new_zsh_completes(tmp_path: Path, before: bytes) -> None:
     """`before` is a .zshrc that is not UTF-8, or one like that which release 0.3.0 left."""
     directory = tmp_path / "it's zsh"

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from executors.agent.interactive import trial, trial_gpus
+from executors.agent.interactive import trial_gpus
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
@@ -69,7 +69,6 @@ def voter(tmp_path, server, monkeypatch):
     voter.commit_commands(join_node("cpu"))
     server[0].replica = voter
     monkeypatch.setattr(trial_gpus, "scan_local_gpus", list)
-    monkeypatch.setattr(trial, "POLL_INTERVAL_S", 0.005)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setattr("ringrift_cluster.cli.commands.workload.adoption_output.FIRST_JOB_TIMEOUT_S", 0)
     return voter
