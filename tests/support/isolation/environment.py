@@ -45,9 +45,7 @@ def take_port_violations(port_log: Path) -> str:
     if not calls:
         return ""
     port_log.write_text("")
-    return (
-        f"a default port was used: {'; '.join(calls)}. Use a port from free_ports, and pass its address."
-    )
+    return f"a default port was used: {'; '.join(calls)}. Use a port from free_ports, and pass its address."
 
 
 def _create_home(home: Path) -> None:
