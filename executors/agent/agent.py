@@ -185,7 +185,8 @@ class Agent:
         """Close the resources in a thread. A cancelled task uses a timeout, because it gets no second cancellation."""
         task = asyncio.current_task()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CANCELLED_CLOSE_S if task and task.cancelling() else None):
+            is_cancelled = task is not None and task.cancelling() > 0
+            async with self._clock.timeout(CANCELLED_CLOSE_S) if is_cancelled else contextlib.nullcontext():
                 await asyncio.to_thread(self._close_resources)
 
     def _close_resources(self) -> None:
@@ -406,7 +407,7 @@ class Agent:
         last_repair_s = self._clock.boot_s()
         repair_steps = recorder.repair_idle_event_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
-            await asyncio.sleep(LOSS_POLL_INTERVAL_S)
+            await self._clock.sleep(LOSS_POLL_INTERVAL_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:
                 await record_losses(runner)
             if self._clock.boot_s() - last_repair_s >= LOSS_REPAIR_INTERVAL_S:

@@ -118,7 +118,7 @@ class NodeShutdownCoordinator:
         """Return whether the machine is being preempted. Poll again: some providers give notice only at shutdown."""
         resources = self._resources
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FINAL_NOTICE_TIMEOUT_S):
+            async with self._resources.clock.timeout(FINAL_NOTICE_TIMEOUT_S):
                 self._runtime.preemption_notice = (
                     await resources.options.notice.poll() or self._runtime.preemption_notice
                 )
@@ -136,29 +136,27 @@ class NodeShutdownCoordinator:
         is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
         runners.stop_all_jobs("the node is stopping")
         grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
-        if runners.tasks:
-            await asyncio.wait(runners.tasks.values(), timeout=grace_s + resources.options.margin_s + 5.0)
+        await self._wait_for_jobs_to_end(grace_s + resources.options.margin_s + 5.0)
         if self._runtime.preemption_notice or self._saved_while_leaving:
             await self._storage.replicate_now_and_wait(EVACUATION_TIMEOUT_S)
         if leave and is_connected and not runners.tasks:
             with contextlib.suppress(TimeoutError, ReplicaError):
-                async with asyncio.timeout(ACK_TIMEOUT_S):
+                async with self._resources.clock.timeout(ACK_TIMEOUT_S):
                     if not await self._list_files_only_on_this_node():
                         await self._leave_cluster("the node was stopped")
 
     async def hand_over_work_and_leave(self, within_s: float) -> None:
         """Stop the jobs, upload the files that only this node has, and leave the cluster, within `within_s` seconds."""
-        runners, loop = self._runners, asyncio.get_running_loop()
+        runners, clock = self._runners, self._resources.clock
         if self._runtime.preemption_notice and self._resources.options.notice.left_s is not None:
             within_s = min(within_s, max(self._resources.options.notice.left_s, ACK_TIMEOUT_S))
-        start_s = loop.time()
+        start_s = clock.monotonic_s()
         self._is_handing_over = True
         # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
         self._runtime.preemption_notice = self._runtime.preemption_notice or STOPPING
         await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
         runners.stop_all_jobs("the node is leaving the cluster")
-        if runners.tasks:
-            await asyncio.wait(runners.tasks.values(), timeout=start_s + within_s * JOBS_BY - loop.time())
+        await self._wait_for_jobs_to_end(start_s + within_s * JOBS_BY - clock.monotonic_s())
         for runner in runners.values():
             if runner.is_alive:
                 runner.kill()
@@ -167,26 +165,32 @@ class NodeShutdownCoordinator:
             return
         unfinished = ["some results or files were not uploaded", "the cluster did not confirm that the node left"]
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(start_s + within_s * UPLOADS_BY):
+            async with clock.timeout(start_s + within_s * UPLOADS_BY - clock.monotonic_s()):
                 await self._upload_unreplicated_files()
                 unfinished.pop(0)
         # Leaving requeues the node's work items immediately, which is safe only if their processes have ended.
         if not any(runner.is_alive for runner in runners.values()):
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(start_s + within_s * LEAVE_BY):
+                async with clock.timeout(start_s + within_s * LEAVE_BY - clock.monotonic_s()):
                     await self._leave_cluster("the node handed over its work")
                     unfinished.pop()
         self.is_complete = not unfinished
         if unfinished:
             log.error("event=handover_incomplete detail=%s", "; ".join(unfinished))
         else:
-            log.info("event=handed_over files=%d took_s=%.1f", len(self._uploaded), loop.time() - start_s)
+            log.info("event=handed_over files=%d took_s=%.1f", len(self._uploaded), clock.monotonic_s() - start_s)
+
+    async def _wait_for_jobs_to_end(self, within_s: float) -> None:
+        if self._runners.tasks:
+            with contextlib.suppress(TimeoutError):
+                async with self._resources.clock.timeout(within_s):
+                    await asyncio.wait(self._runners.tasks.values())
 
     async def _refuse_new_jobs(self, within_s: float) -> bool:
         """Report the node as not ready, so that requeued items do not return. Return whether the cluster confirmed."""
         self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=STOPPING))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
+            async with self._resources.clock.timeout(within_s):
                 await self._heartbeat.wait_until_node_facts_acknowledged()
                 return True
         return False

@@ -188,7 +188,7 @@ class HeartbeatSender:
         progress = tuple(_build_job_progress(runner) for runner in reported)
         beat = Beat(resources.peer, self.incarnation, progress=progress, **changed_fields)
         try:
-            async with asyncio.timeout(resources.options.request_timeout_s):
+            async with resources.clock.timeout(resources.options.request_timeout_s):
                 await self._send(beat)
         except Refused as error:
             if self.is_leaving:

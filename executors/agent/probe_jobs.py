@@ -6,15 +6,16 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from executors.drivers.base import Driver
 from executors.jobs import secrets_file
 from executors.jobs.job_dir import JobDir
 from executors.jobs.logs import tail_file
+from executors.machine.host import Clock, HostClock
 from executors.process import control as process_control
-from executors.process import shim, shim_client
+from executors.process import shim_client
 from executors.process.shim_client import ShimJobSpec
 from executors.storage.file_copies import remove_tree
 from executors.text.files import InvalidTextError
@@ -40,13 +41,14 @@ class ProbeRunner:
     env_file: Path | None = None
     #: Python interpreter for the scripts. Default: the interpreter that `{python}` expands to in a template.
     python: str = ""
+    clock: Clock = field(default_factory=HostClock)
 
     async def run(self, script: str, timeout_s: float, env: Mapping[str, str] | None = None) -> str:
         """Run a script and return the last line that it printed. Raises ProbeError."""
         name = f"self-check-{secrets.token_hex(6)}"
         folder = JobDir(self.data_dir, name, 0, work=name)
         try:
-            async with asyncio.timeout(timeout_s) as timeout:
+            async with self.clock.timeout(timeout_s) as timeout:
                 return await self._run_script_under_shim(folder, script, timeout_s, env or {})
         except ProbeError:
             raise
@@ -75,14 +77,14 @@ class ProbeRunner:
         )
         variables = await asyncio.to_thread(self._prepare_job_directory, folder)
         await self.driver.populate_job_dir(folder, {}, template, None)
-        lease_ends_at_s = shim.seconds_since_boot() + timeout_s + 2 * LEASE_MARGIN_S
+        lease_ends_at_s = self.clock.boot_s() + timeout_s + 2 * LEASE_MARGIN_S
         process = await self.driver.start_shim(folder.path, order, lease_ends_at_s, variables)
         try:
             await self.driver.wait_for_shim_exit(folder.path, process)
         except asyncio.CancelledError:
             # If this fails, the probe is stopped when its lease expires.
             with contextlib.suppress(OSError, TimeoutError):
-                async with asyncio.timeout(LEASE_MARGIN_S):
+                async with self.clock.timeout(LEASE_MARGIN_S):
                     await asyncio.create_task(self.driver.kill_shim_and_job(folder.path, process))
             raise
         await self.driver.collect_outputs(folder.path, template)

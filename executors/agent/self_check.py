@@ -38,7 +38,11 @@ class SelfCheck:
 
     def __init__(self, resources: NodeResources, runtime: AgentRuntimeState) -> None:
         self.probes = ProbeRunner(
-            resources.driver, resources.data_dir, resources.cpus, resources.options.program_env_file
+            resources.driver,
+            resources.data_dir,
+            resources.cpus,
+            resources.options.program_env_file,
+            clock=resources.clock,
         )
         #: Reason why the node accepts no jobs, or empty unless the last check failed.
         self.not_ready_reason = ""

@@ -16,7 +16,6 @@ import contextlib
 import logging
 import os
 import random
-import time
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -101,6 +100,7 @@ class Gateway:
         ssh_options: SshOptions,
         cluster_id: Callable[[], str],
         host_poll_interval_s: float = HOST_POLL_INTERVAL_S,
+        clock: host.Clock | None = None,
     ) -> None:
         """Create the gateway. `cluster_id` returns "" until the cluster is known; `options` are the node's agent
         options.
@@ -117,6 +117,7 @@ class Gateway:
         self._cluster_id = cluster_id
         self.hosts: dict[str, ManagedSshHost] = {}
         self._poll_interval_s = host_poll_interval_s
+        self._clock = clock or host.HostClock()
 
     async def run(self) -> None:
         """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
@@ -141,11 +142,11 @@ class Gateway:
 
     def _create_shared_ssh_resources(self, disk: Executor) -> SharedSshResources:
         return SharedSshResources(
-            clock=host.HostClock(),
+            clock=self._clock,
             disk=disk,
             connecting=asyncio.Semaphore(MAX_CONCURRENT_CONNECTS),
             transfers=asyncio.Semaphore(self._ssh_options.transfers),
-            backoff=PeerBackoff(time.monotonic, random.Random()),
+            backoff=PeerBackoff(asyncio.get_running_loop().time, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
             count_free_job_slots=self._count_free_job_slots,
             checkpoint_retention_s=self._options.checkpoint_retention_s,
@@ -205,7 +206,7 @@ class Gateway:
             return False
         grace_s = max((runner.grace_s for runner in agent.runners.values()), default=0.0)
         try:
-            async with asyncio.timeout(grace_s + STOP_MARGIN_S):
+            async with self._clock.timeout(grace_s + STOP_MARGIN_S):
                 await agent.stop(stop_jobs=driver.is_reachable())
         except TimeoutError:
             log.error(
@@ -274,7 +275,14 @@ class Gateway:
             notice=PreemptionNoticePoller(),
         )
         resources = open_node_resources(
-            identity, self._replica, data_dir, options, blobs=self._blobs, http=self._http, driver=driver
+            identity,
+            self._replica,
+            data_dir,
+            options,
+            blobs=self._blobs,
+            http=self._http,
+            driver=driver,
+            clock=self._clock,
         )
         return Agent(resources, self._send_heartbeat, gpus=driver)
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import os
 import platform
 import shutil
 import sys
 import time
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -36,7 +38,10 @@ def detect_apple_gpu(system: str, machine: str, chip: str, ram_bytes: int) -> tu
 
 
 class Clock(Protocol):
-    """The agent's time source, which tests can replace."""
+    """The agent's time source, which tests can replace.
+
+    Use it for every delay that decides an outcome. A pause between polls or retries uses the event loop directly.
+    """
 
     def boot_s(self) -> float:
         """Return the seconds since boot, including suspended time. Leases are measured with this clock."""
@@ -44,6 +49,18 @@ class Clock(Protocol):
 
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds, used for display and for choosing the node's incarnation number."""
+        ...
+
+    def monotonic_s(self) -> float:
+        """Return the time on which `sleep` and `timeout` are based, which excludes suspended time."""
+        ...
+
+    async def sleep(self, delay_s: float) -> None:
+        """Wait until `delay_s` seconds have passed on this clock."""
+        ...
+
+    def timeout(self, delay_s: float) -> AbstractAsyncContextManager[asyncio.Timeout]:
+        """Return the equivalent of `asyncio.timeout` on this clock."""
         ...
 
 
@@ -55,6 +72,15 @@ class HostClock:
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+    def monotonic_s(self) -> float:
+        return time.monotonic()
+
+    async def sleep(self, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+
+    def timeout(self, delay_s: float) -> AbstractAsyncContextManager[asyncio.Timeout]:
+        return asyncio.timeout(delay_s)
 
 
 @cache

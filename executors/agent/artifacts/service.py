@@ -195,7 +195,7 @@ class StorageService:
         """Call `replicate_now`, then wait up to `within_s` seconds until every copy has been attempted."""
         self.replicate_now()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
+            async with self._clock.timeout(within_s):
                 await self._checked.wait()
 
     async def run(self) -> None:

@@ -7,7 +7,6 @@ import os
 import select
 import shutil
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from executors.agent.interactive.stage_programs import disable_source_tree_copy
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import protocol as engine_protocol
 from executors.engines.protocol import EngineResponseError, Turn
+from executors.machine.host import HostClock
 from executors.types import Report
 from statemachine.settings.templates import Template
 
@@ -45,7 +45,7 @@ class EngineProcess:
         config: str,
         params: Mapping[str, str],
         idle_s: float = IDLE_S,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = HostClock().monotonic_s,
         gpus: tuple[str, ...] = (),
     ) -> None:
         """Start the engine, with `work_dir` as its private working directory. Raises EngineResponseError."""

@@ -97,9 +97,10 @@ class CheckpointReplicator:
                 await asyncio.sleep(poll_s)
                 continue
             remaining_s = since_s + min(interval_s, limit_s) - self._resources.clock.boot_s()
-            await asyncio.sleep(max(min(remaining_s, poll_s), 0.0))
             if remaining_s <= poll_s:
+                await self._resources.clock.sleep(max(remaining_s, 0.0))
                 return
+            await asyncio.sleep(poll_s)
 
     async def _store_changed_checkpoint(self) -> None:
         """Store and register the checkpoint directory if it has changed. Raises BadCheckpoint and OSError."""

@@ -102,7 +102,7 @@ async def delay_report_of_peer_error(runner: JobContext, outcome: JobOutcome) ->
         return
     if PEER_ERROR.search(outcome.failure.error.partition("\n")[0]):
         with contextlib.suppress(TimeoutError, JobPreparationCancelled):
-            async with asyncio.timeout(PEER_ERROR_DELAY_S):
+            async with runner.resources.clock.timeout(PEER_ERROR_DELAY_S):
                 await runner.stop_requests.await_interruptible_step(_wait_until_gang_stops(runner))
 
 

@@ -13,7 +13,7 @@ async def measure_machine_speed(runner: JobContext, prepared: PreparedJob) -> No
     resources = runner.resources
     runner.report_starting()
     # A probe runs on the job's own machine and cores, also if that is an SSH host.
-    probes = ProbeRunner(resources.driver, resources.data_dir, resources.cpus)
+    probes = ProbeRunner(resources.driver, resources.data_dir, resources.cpus, clock=resources.clock)
     try:
         speed = await runner.stop_requests.await_interruptible_step(
             probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S)

@@ -65,8 +65,8 @@ async def _extend_lease_if_downloading(runner: JobContext) -> None:
         active_bytes = sum(download.received_bytes for download in transfers.active_downloads.values())
         return transfers.fetched_bytes + active_bytes
 
-    await asyncio.sleep(lease_s / 2)
+    await runner.resources.clock.sleep(lease_s / 2)
     bytes_before = count_received_bytes()
-    await asyncio.sleep(lease_s / 4)
+    await runner.resources.clock.sleep(lease_s / 4)
     if runner.job.full_lease_ms and count_received_bytes() > bytes_before:
         await _request_full_lease_from_cluster(runner)
