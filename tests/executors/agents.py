@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import control as process_control
 from executors.process import shim
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
@@ -78,7 +80,10 @@ class AgentNode:
             arguments.pop("peer"), arguments.pop("address"), arguments.pop("role"), arguments.pop("cluster_id", "")
         )
         gpus = arguments.pop("gpus", None)
-        resources = open_node_resources(identity, self.cluster, self.data_dir, **arguments)
+        options = replace(arguments.pop("options"), feature_level=SUPPORTED_FEATURE_LEVEL)
+        resources = open_node_resources(
+            identity, self.cluster, self.data_dir, options, clock=self.cluster.clock, **arguments
+        )
         return Agent(resources, self.cluster.heartbeat, gpus)
 
     async def wait_until_joined(self) -> None:
@@ -89,7 +94,8 @@ class AgentNode:
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
-    async def restart_agent(self) -> None:
+    async def restart_agent(self, **changed_arguments: Any) -> None:
+        self._options |= changed_arguments
         self.agent = self._create_agent()
         self.task = asyncio.create_task(self.agent.run())
 
@@ -125,8 +131,10 @@ async def wait_until_start_reported(cluster: MemoryCluster, job: str) -> None:
 
 
 @asynccontextmanager
-async def run_agent_node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
-    cluster = MemoryCluster()
+async def run_agent_node(
+    data_dir: Path, timing: Timing = QUICK, level: int = SUPPORTED_FEATURE_LEVEL, **agent: Any
+) -> Any:
+    cluster = MemoryCluster(level)
     cluster.change_setting("timing", timing)
     one = AgentNode(cluster, data_dir, **agent)
     await one.wait_until_joined()

@@ -32,8 +32,8 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 5}, "outputs": ou
 """
 
 
-SOON = Restart(attempts=2, on=("cuda",), delay_ms=20, cap_ms=20)
-LATER = Restart(attempts=2, on=("cuda",), delay_ms=600_000, cap_ms=600_000)
+SOON = Restart(attempts=2, on=("cuda",), delay_ms=0, cap_ms=0)
+LATER = Restart(attempts=2, on=("cuda",), delay_ms=5_000, cap_ms=5_000)
 
 
 def assign_flaky_job(
@@ -58,6 +58,6 @@ def is_waiting_for_restart(one: AgentNode, count: int = 1) -> bool:
 
 
 def skip_restart_delay(one: AgentNode) -> None:
-    """Make the node's pending restart due immediately."""
+    """Advance the clock until the node's pending restart is due."""
     (runner,) = one.agent.runners.values()
-    runner.restarts.due_s = one.agent.resources.clock.boot_s()
+    one.cluster.advance_clock(runner.restarts.due_s - one.cluster.clock.boot_s() + 0.001)

@@ -21,6 +21,7 @@ from executors.process import shim
 from executors.storage.store import BlobStore
 from statemachine import settings
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
@@ -37,6 +38,7 @@ OPTIONS = AgentOptions(
     margin_s=0.5,
     disk_floor=FreeSpaceThreshold(percent=0.0, free_bytes=0),
     starts_per_s=1000.0,
+    feature_level=SUPPORTED_FEATURE_LEVEL,
 )
 
 
@@ -46,7 +48,9 @@ class SshGatewaySite:
     def __init__(self, server: Sshd, proxy: Proxy, data_dir: Path, keys: SshOptions, timing: Timing) -> None:
         self.cluster = MemoryCluster()
         self.cluster.change_setting("timing", timing)
-        self.cluster.apply_commands(JoinPeer("gate", 1, "boot", "follower", "http://gate:1", PeerFacts()))
+        self.cluster.apply_commands(
+            JoinPeer("gate", 1, "boot", "follower", "http://gate:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+        )
         self.server = server
         self.proxy = proxy
         self.root = data_dir / "host"
@@ -79,6 +83,7 @@ class SshGatewaySite:
             ssh_options=self.keys,
             cluster_id=lambda: "c1",
             host_poll_interval_s=0.05,
+            clock=self.cluster.clock,
         )
         self.task = asyncio.create_task(self.gateway.run())
 

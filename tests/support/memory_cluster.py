@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
+from executors.machine.host import HostClock
+from statemachine.cluster.control import MAX_STEP_MS
 from statemachine.commands import Command, decode_command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
@@ -21,7 +24,9 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Beat, Input, Needs
+from tests.support.manual_clock import ManualClock
 from tests.support.memory_replica import MemoryReplica
+from tests.support.waiting import wait_until_async
 
 T = TypeVar("T")
 
@@ -30,17 +35,28 @@ QUICK = Timing(
     suspect_after_ms=60_000,
     dead_after_ms=120_000,
     lease_ms={"default": 60_000},
-    grace_ms=5_000,
+    grace_ms=25_000,  # A shim measures the grace period in real time.
     backoff_ms=10,
+)
+DAY_MS = 86_400_000
+#: For tests that advance the clock by minutes or hours at once, during which no agent can send a heartbeat.
+PATIENT = replace(
+    QUICK,
+    suspect_after_ms=DAY_MS // 4,
+    dead_after_ms=DAY_MS // 2,
+    lease_ms={"default": DAY_MS // 4},
+    start_within_ms=DAY_MS // 4,
 )
 
 
 class MemoryCluster(MemoryReplica):
-    """A replica for agents, with a real-time clock and heartbeats. Can simulate a disconnection and lost responses."""
+    """A replica that shares a clock with its agents. Can simulate a disconnection and lost responses."""
 
-    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        started_s = time.monotonic()
-        super().__init__("memory", ("memory",), lambda: int((time.monotonic() - started_s) * 1000), level)
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, clock: HostClock | None = None) -> None:
+        self.clock = clock or ManualClock()
+        started_s = self.clock.monotonic_s()
+        super().__init__("memory", ("memory",), lambda: round((self.clock.monotonic_s() - started_s) * 1000), level)
+        self.advance_time(2, step_ms=1)  # In the state, the time 0 means "never".
         self.is_disconnected = False
         #: Number of upcoming proposals that take effect but raise OutcomeUnknown.
         self.responses_to_lose = 0
@@ -98,6 +114,33 @@ class MemoryCluster(MemoryReplica):
 
     def jobs_of(self, work: str) -> list[Job]:
         return [job for job in self.state.jobs.values() if job.work == work]
+
+    def advance_clock(self, duration_s: float) -> None:
+        """Advance the clock of the cluster and its agents at once. No agent runs in between."""
+        remaining_ms = round(duration_s * 1000)
+        while remaining_ms > 0:
+            step_ms = min(remaining_ms, MAX_STEP_MS)
+            self.clock.advance(step_ms / 1000)
+            self.commit(())
+            remaining_ms -= step_ms
+
+    def skip_backoff(self, work: str) -> None:
+        """Advance the clock until a requeued item may be placed again."""
+        self.advance_clock((self.work(work).ready_at_ms - self.state.now_ms) / 1000)
+
+    async def advance_until(self, condition: Callable[[], object], max_heartbeats: int = 1_000) -> None:
+        """Advance the clock until `condition` holds, waiting for an agent's request after each heartbeat interval."""
+
+        def count_requests() -> int:
+            return len(self.beats) + len(self.commands) + self.refused_heartbeats + self.refused_proposals
+
+        for _ in range(max_heartbeats):
+            if condition():
+                return
+            request_count = count_requests()
+            self.advance_clock(self.state.timing.heartbeat_ms / 1000)
+            await wait_until_async(lambda before=request_count: count_requests() > before or condition())
+        raise AssertionError(f"the condition did not hold within {max_heartbeats} heartbeat intervals")
 
     # --- the protocol ---------------------------------------------------------------------------------
 

@@ -30,6 +30,7 @@ from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.queries import ResolvedInput, resolve_input
 from statemachine.schema.artifacts import Artifact
 from statemachine.types import PeerFacts
@@ -64,7 +65,7 @@ class StorageSite:
         self.url = url
         self.http = http
         self.pool = pool
-        self.cluster = MemoryCluster()
+        self.cluster = MemoryCluster(clock=HostClock())
         self.nodes: dict[str, StorageNode] = {}
 
     def node(
@@ -78,7 +79,11 @@ class StorageSite:
     ) -> StorageNode:
         """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
-        facts = PeerFacts(labels=(*labels, *([object_store.name] if object_store else [])), store_bytes=quota_bytes)
+        facts = PeerFacts(
+            labels=(*labels, *([object_store.name] if object_store else [])),
+            store_bytes=quota_bytes,
+            feature_level=SUPPORTED_FEATURE_LEVEL,
+        )
         self.cluster.apply_commands(JoinPeer(name, 1, f"boot-{name}", "follower", address, facts))
         made = self.nodes[name] = StorageNode(self, name, quota_bytes, options, object_store)
         return made

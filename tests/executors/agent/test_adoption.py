@@ -112,14 +112,15 @@ async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> No
 
 
 async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, boot_id="first") as one:
+    async with run_agent_node(tmp_path, msgspec.structs.replace(QUICK, suspect_after_ms=5_000), boot_id="first") as one:
         job = await one.start_program(UNTIL_GO)
         await wait_until_async(lambda: one.agent.status().running == 1)
         await one.crash()
         (one.folder(job.job) / "go").touch()
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
-        one._options["boot_id"] = "second"
-        await one.restart_agent()
+        # The cluster accepts another boot only after the previous process has been silent for this long.
+        one.cluster.advance_clock(6)
+        await one.restart_agent(boot_id="second")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
         await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.resources.state_db.list_job_records()

@@ -10,12 +10,15 @@ from typing import Any
 import pytest
 
 from executors.agent import reconcile
+from executors.agent.agent import CANCELLED_CLOSE_S
+from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.options import AgentOptions
 from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runner.job_runners import JobRunnerRegistry
 from executors.agent.runner.steps import results
 from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.machine.host import HostClock
 from executors.process import shim
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinPeer
@@ -28,7 +31,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, build_python_template, run_agent_node
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -48,13 +51,13 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         job = await one.start_program(WAIT)
         folder = str(one.folder(job.job))
         first = shim.read_lease(folder, 0.0)
-        await wait_until_async(lambda: shim.read_lease(folder, 0.0) > first)
+        await one.cluster.advance_until(lambda: shim.read_lease(folder, 0.0) > first)
         one.cluster.is_disconnected = True
         refused = one.cluster.refused_heartbeats
-        await wait_until_async(lambda: one.cluster.refused_heartbeats > refused + 3)
+        await one.cluster.advance_until(lambda: one.cluster.refused_heartbeats > refused + 3)
         end = shim.read_lease(folder, 0.0)
         assert end == pytest.approx(one.agent.runtime.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
-        assert end < shim.seconds_since_boot() + job.lease_ms / 1000
+        assert end < one.cluster.clock.boot_s() + job.lease_ms / 1000
 
 
 async def test_progress_reaches_the_cluster_while_the_program_runs(tmp_path: Path) -> None:
@@ -67,7 +70,7 @@ for n in range(1, 1000):
 
     async with run_agent_node(tmp_path) as one:
         job = one.assign_job(build_python_template(code))
-        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
+        await one.cluster.advance_until(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
         assert one.cluster.state.jobs[job.job].total == {"games": 1000}
 
 
@@ -84,6 +87,7 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         row = one.cluster.state.peers["n1"]
         one.cluster.apply_commands(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
+        await one.cluster.advance_until(one.task.done)
         with pytest.raises(AgentRefused):
             await one.task
 
@@ -92,7 +96,7 @@ async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
         del one.cluster.state.tables["peers"]["n1"]
-        await wait_until_async(lambda: "n1" in one.cluster.state.peers)
+        await one.cluster.advance_until(lambda: "n1" in one.cluster.state.peers)
 
 
 async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
@@ -111,19 +115,9 @@ async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
         one.cluster.read = now  # type: ignore[method-assign]
 
 
-class ClockAhead(HostClock):
-    """A host clock that the test can advance."""
-
-    ahead_s = 0.0
-
-    def boot_s(self) -> float:
-        return super().boot_s() + self.ahead_s
-
-
 async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) -> None:
-    clock = ClockAhead()
-    async with run_agent_node(tmp_path, clock=clock) as one:
-        await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
+    async with run_agent_node(tmp_path, PATIENT) as one:
+        await wait_until_async(lambda: one.agent.runtime.timing == PATIENT)
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
 
@@ -131,7 +125,7 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
             raise NoLeader("the test has taken the view away")
 
         now, one.cluster.read = one.cluster.read, nothing
-        clock.ahead_s = reconcile.STALE_VIEW_S + 1
+        one.cluster.advance_clock(reconcile.STALE_VIEW_S + 1)
         await wait_until_async(lambda: facts().not_ready == reconcile.STALE_VIEW)
         one.cluster.read = now
         await wait_until_async(lambda: facts().not_ready == "")
@@ -142,8 +136,7 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
 
 
 async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
-    clock = ClockAhead()
-    async with run_agent_node(tmp_path, clock=clock) as one:
+    async with run_agent_node(tmp_path, PATIENT) as one:
         one.cluster.change_setting("template/t", build_python_template(WAIT))
         one.cluster.add_work("runs", "t")
         one.cluster.add_work("late", "t")
@@ -155,7 +148,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
 
         now, one.cluster.read = one.cluster.read, past
         granted = one.cluster.place_work("late", "n1")
-        clock.ahead_s = reconcile.STALE_VIEW_S + 1
+        one.cluster.advance_clock(reconcile.STALE_VIEW_S + 1)
         given_back = ReleaseJob(granted.job, granted.fence, reconcile.STALE_VIEW)
         await wait_until_async(lambda: given_back in one.cluster.commands)
         assert one.agent.status().running == 1
@@ -164,6 +157,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
         def runs_both() -> bool:
             # A requeued item is placed again only after a short delay.
             if one.cluster.work("late").status is WorkStatus.PENDING:
+                one.cluster.skip_backoff("late")
                 one.cluster.apply(PlaceWork("late", "n1", one.cluster.state.peers["n1"].incarnation))
             return one.agent.status().running == 2
 
@@ -182,7 +176,7 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
         await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         one.cluster.place_work("b", "n1", gpus=("GPU-0",))
         passes = one.agent.status().index
-        await wait_until_async(lambda: one.agent.status().index > passes + 2)
+        await one.cluster.advance_until(lambda: one.agent.status().index > passes + 2)
         assert one.agent.status().started == 1
         assert one.agent.status().last_pass_at_ms > 0
         gpus.used = 100 << 20
@@ -197,7 +191,9 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
         try:
             lease = one.folder(job.job) / "lease"
             beats, before = len(one.cluster.beats), float(lease.read_text())
-            await wait_until_async(lambda: len(one.cluster.beats) > beats + 3 and float(lease.read_text()) > before)
+            await one.cluster.advance_until(
+                lambda: len(one.cluster.beats) > beats + 3 and float(lease.read_text()) > before
+            )
         finally:
             enough.set()
         await asyncio.gather(*busy)
@@ -248,55 +244,61 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
         assert one.agent.resources.state_db.list_job_records() == []
 
 
-async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_path: Path) -> None:
+async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    list_runners = JobRunnerRegistry.runners_with_renewable_leases
+    threads = []
+
+    def record_thread(runners: JobRunnerRegistry) -> list[JobRunner]:
+        threads.append(threading.current_thread())
+        return list_runners(runners)
+
+    monkeypatch.setattr(JobRunnerRegistry, "runners_with_renewable_leases", record_thread)
     async with run_agent_node(tmp_path) as one:
-        listing, threads = one.agent.heartbeat._renewable, []
-
-        def listed() -> object:
-            threads.append(threading.current_thread())
-            return listing()
-
-        one.agent.heartbeat._renewable = listed
         await one.start_program(WAIT)
-        await wait_until_async(lambda: len(threads) > 3)
+        beats = len(one.cluster.beats)
+        await one.cluster.advance_until(lambda: len(one.cluster.beats) > beats + 1)
         assert set(threads) == {threading.current_thread()}
 
 
-async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: Path) -> None:
+async def test_files_are_evacuated_after_a_first_try_without_a_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reconcile_files = ArtifactInventory.reconcile
+    replicate_batch = ArtifactReplicator.replicate_next_batch
+    planned, failures = [], []
+    has_election_started = False
+
+    async def fail_once(inventory: ArtifactInventory) -> None:
+        if has_election_started and not failures:
+            failures.append(NoLeader("an election is on"))
+            raise failures[0]
+        await reconcile_files(inventory)
+
+    async def record_plan(replicator: ArtifactReplicator, rules: Artifacts, *, push_immediately: bool) -> None:
+        if failures:  # A pass that started earlier plans as usual.
+            planned.append(push_immediately)
+        await replicate_batch(replicator, rules, push_immediately=push_immediately)
+
+    monkeypatch.setattr(ArtifactInventory, "reconcile", fail_once)
+    monkeypatch.setattr(ArtifactReplicator, "replicate_next_batch", record_plan)
     async with run_agent_node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
-        storage = one.agent.storage
-        await wait_until_async(lambda: storage.inventory.listed_at_ms)
-        reconcile, plan, planned, failures = (
-            storage.inventory.reconcile,
-            storage.replicator.replicate_next_batch,
-            [],
-            [],
-        )
-
-        async def fails_once() -> None:
-            if not failures:
-                failures.append(NoLeader("an election is on"))
-                raise failures[0]
-            await reconcile()
-
-        async def recorded(rules: Artifacts, *, push_immediately: bool) -> None:
-            if failures:  # A pass that started earlier plans as usual.
-                planned.append(push_immediately)
-            await plan(rules, push_immediately=push_immediately)
-
-        storage.inventory.reconcile, storage.replicator.replicate_next_batch = fails_once, recorded
-        await storage.replicate_now_and_wait(600)
+        await wait_until_async(lambda: one.agent.storage.inventory.listed_at_ms)
+        has_election_started = True
+        await one.agent.storage.replicate_now_and_wait(600)
         assert failures
         assert planned[0]
 
 
-async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("executors.agent.agent.CANCELLED_CLOSE_S", 0.0)
+async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path) -> None:
     disk_answers = threading.Event()
     async with run_agent_node(tmp_path) as worker:
         hanging_call = worker.agent.resources.store.disk_pool.submit(disk_answers.wait)
         try:
             worker.task.cancel()
+            await wait_until_async(lambda: worker.cluster.clock.has_timer(CANCELLED_CLOSE_S))
+            worker.cluster.advance_clock(CANCELLED_CLOSE_S)
             await wait_until_async(worker.task.done)
             assert worker.task.cancelled()
             assert not hanging_call.done()

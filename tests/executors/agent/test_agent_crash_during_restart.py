@@ -10,6 +10,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.agent.state_db import StateDb
 from executors.machine import host
@@ -145,6 +147,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.system
 async def test_pending_restart_survives_a_killed_node_process(
     tmp_path: Path,
 ) -> None:
@@ -157,10 +160,6 @@ async def test_pending_restart_survives_a_killed_node_process(
     state_db = StateDb(tmp_path / "ledger.sqlite")
     (entry,) = state_db.list_job_records()
     assert (entry.restarts, entry.is_reported) == (1, False)
-    # Shorten the 10-minute delay; the test checks that the delay is read from the state database.
-    state_db.record_pending_restart(
-        entry.job, entry.fence, entry.restarts, host.HostClock().boot_s() + 0.2, entry.failure
-    )
     state_db.close()
 
     cluster = MemoryCluster()
@@ -170,6 +169,7 @@ async def test_pending_restart_survives_a_killed_node_process(
         cluster, tmp_path, 2, LATER
     )  # The same commands produce the same job with the same fencing token.
     cluster.apply_commands(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
+    cluster.advance_clock(entry.due_s - cluster.clock.boot_s() + 0.001)
     one = AgentNode(cluster, tmp_path)
     await one.wait_until_joined()
     await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)

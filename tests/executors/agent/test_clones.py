@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -12,23 +11,19 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.clones import AgentRefused
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.replica import Consistency, NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
-from tests.executors.agents import OPTIONS, QUICK, WAIT, AgentNode, run_agent_node
+from tests.executors.agents import QUICK, WAIT, AgentNode, run_agent_node
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
-
-LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
 
 
 @pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
 async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path: Path, boot_id: str) -> None:
-    async with run_agent_node(tmp_path / "original", options=LEVEL_4) as original:
-        original.cluster.apply_commands(RaiseFeatureLevel(4))
+    async with run_agent_node(tmp_path / "original") as original:
         job = await original.start_program(WAIT)
         await wait_until_async(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         # The first storage check renames a temporary file, which would make the copy fail.
@@ -38,8 +33,10 @@ async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path:
         if boot_id:
             # A disk image preserves the inode, so only the state machine can detect the clone.
             (tmp_path / "clone" / "location").unlink()
+        clone = AgentNode(original.cluster, tmp_path / "clone", boot_id=boot_id)
+        await original.cluster.advance_until(clone.task.done)
         with pytest.raises(AgentRefused, match="--node-id"):
-            await AgentNode(original.cluster, tmp_path / "clone", boot_id=boot_id, options=LEVEL_4).task
+            await clone.task
         assert original.cluster.state.peers["n1"].incarnation == incarnation
         assert original.cluster.state.jobs[job.job].actual is Actual.RUNNING
         assert not original.task.done()
@@ -67,8 +64,8 @@ async def test_a_rebooted_node_joins_once_its_old_process_is_silent(
     monkeypatch.setattr("executors.agent.clones.POLL_S", 0.0)
     cluster = Failover()
     cluster.change_setting("timing", replace(QUICK, suspect_after_ms=5_000))
-    cluster.apply_commands(RaiseFeatureLevel(4), JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
-    rebooted = AgentNode(cluster, tmp_path, role=role, options=LEVEL_4)
+    cluster.apply_commands(JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
+    rebooted = AgentNode(cluster, tmp_path, role=role)
     await rebooted.wait_until_joined()
     assert cluster.state.peers["n1"].incarnation == rebooted.agent.status().incarnation > 1
     await rebooted.agent.stop()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,13 +15,12 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.work import RunCommand
-from statemachine.feature_levels import COMMAND_RUNS
+from statemachine.feature_levels import OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.settings.templates import Template
-from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
+from tests.executors.agents import AgentNode, run_agent_node, run_async_test
 from tests.support.waiting import wait_until_async
 
-CURRENT_RELEASE = replace(OPTIONS, feature_level=COMMAND_RUNS)
 ARGUMENTS = ("{out}", "{{", "}", "{each:games}", "$HOME", "a 'b' \"c\"", "", "*", "\n", "x" * 5_000)
 PRINT_ARGUMENTS = "import json, os, sys; print(json.dumps([sys.argv[1:], os.environ['MODE']]))"
 
@@ -41,8 +40,7 @@ def test_a_command_gets_its_arguments_exactly_and_only_after_its_start_is_commit
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     async def check() -> None:
-        async with run_agent_node(tmp_path, options=CURRENT_RELEASE) as node:
-            node.cluster.apply_commands(RaiseFeatureLevel(COMMAND_RUNS))
+        async with run_agent_node(tmp_path) as node:
             start_shim, reports = shim_client.start_shim, []
 
             def record_reports_and_start(*arguments: Any) -> Any:
@@ -66,18 +64,20 @@ def test_a_command_gets_its_arguments_exactly_and_only_after_its_start_is_commit
 @pytest.mark.long("test-slow")
 def test_only_the_exit_status_decides_the_outcome_of_a_command(tmp_path: Path):
     async def check() -> None:
-        async with run_agent_node(tmp_path, options=CURRENT_RELEASE) as node:
-            node.cluster.apply_commands(RaiseFeatureLevel(COMMAND_RUNS))
+        async with run_agent_node(tmp_path) as node:
             jobs = [
                 await run_command(node, "bad-result", "sh", "-c", "echo nonsense > result.json"),
                 await run_command(node, "exit", "sh", "-c", "exit 3"),
                 await run_command(node, "signal", "sh", "-c", "kill -9 $$"),
                 await run_command(node, "no-permission", "/etc/passwd"),
-                await run_command(node, "slow", "sh", "-c", "trap 'exit 0' TERM; sleep 600 & wait", timeout_ms=200),
             ]
             outcomes = [(job.error_class, job.exit_code) for job in jobs]
-            assert outcomes[:4] == [("", 0), ("user", 3), ("user", 137), ("user", 126)]
-            assert jobs[4].error_class == "timeout"
+            assert outcomes == [("", 0), ("user", 3), ("user", 137), ("user", 126)]
+            script = "trap 'exit 0' TERM; echo up; sleep 600 & wait"
+            slow_run = asyncio.create_task(run_command(node, "slow", "sh", "-c", script, timeout_ms=200))
+            await node.wait_for_output("slow.1", "up")
+            node.cluster.advance_clock(1)
+            assert (await slow_run).error_class == "timeout"
 
     run_async_test(check)
 
@@ -90,10 +90,10 @@ def test_exit_code_0_completes_one_off_work_only_when_every_node_agrees(tmp_path
         return node.cluster.state.jobs[name].error_class
 
     async def check() -> None:
-        async with run_agent_node(tmp_path, options=CURRENT_RELEASE) as node:
+        async with run_agent_node(tmp_path, level=OPTIONAL_RESULTS - 1) as node:
             node.cluster.change_setting("template/t", Template(argv=("true",)))
             assert await run_true(node, "before") == "no_output"
-            node.cluster.apply_commands(RaiseFeatureLevel(COMMAND_RUNS))
+            node.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
             assert await run_true(node, "after") == ""
             assert node.cluster.work("after").status == "completed"
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from executors.agent.artifacts import durable_copies
+from executors.agent.departure import UPLOADS_BY
 from executors.storage.upload import UploadFailed
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, ReadResult
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_async_test
@@ -27,9 +27,8 @@ from tests.support.waiting import wait_until_async
 async def ephemeral_node(folder: Path) -> AsyncIterator[AgentNode]:
     """Start an ephemeral agent in a cluster that has no other node."""
     cluster = MemoryCluster()
-    cluster.apply_commands(RaiseFeatureLevel(4))
     cluster.change_setting("timing", QUICK)
-    node = AgentNode(cluster, folder, options=replace(OPTIONS, feature_level=4, ephemeral=True))
+    node = AgentNode(cluster, folder, options=replace(OPTIONS, ephemeral=True))
     try:
         await node.wait_until_joined()
         yield node
@@ -89,8 +88,11 @@ def test_a_handover_does_not_trust_a_lagging_replica(
                 (tmp_path / "model").write_text("weights")
                 digest, size_bytes = node.agent.resources.store.blobs.add_local_file(tmp_path / "model")
                 cluster.apply_commands(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
-            # Without another node, only the deadline ends the handover of a last copy.
-            is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)
-            assert is_complete is not has_last_copy
+            handover = asyncio.create_task(node.agent.stop(stop_jobs=True, within_s=10.0))
+            if has_last_copy:
+                # Without another node, only the deadline ends the handover of a last copy.
+                await wait_until_async(lambda: cluster.clock.has_timer(10.0 * UPLOADS_BY))
+                cluster.advance_clock(10.0 * UPLOADS_BY)
+            assert await handover is not has_last_copy
 
     run_async_test(test)

@@ -11,6 +11,7 @@ from executors.agent.reconcile import ActionKind, StartCapacity, plan_job_action
 from executors.drivers.ssh.driver import parse_nvidia_smi
 from executors.machine.gpu.nvml import NvmlScanner
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import GPU_SHARING_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import GpuSharing, Needs
 from statemachine.work.eligibility import free_gpus
 from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
@@ -29,14 +30,14 @@ from tests.support.state_machine import add_work, assign_work, define_template, 
 from tests.support.waiting import wait_until_async
 
 GIB = 1 << 30
-LEVEL_5_OPTIONS = replace(OPTIONS, gpu_scan_every_s=0.0, feature_level=5)
+SCANNING_OPTIONS = replace(OPTIONS, gpu_scan_every_s=0.0)
 FIRST_GPU = format_card_uuid(0)
 
 
 def test_a_workstation_trains_beside_its_desktop_but_not_beside_a_notebook(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays(*build_nvml_script(RTX_4090))
-        async with run_agent_node(tmp_path / "n", options=LEVEL_5_OPTIONS) as node:
+        async with run_agent_node(tmp_path / "n", level=GPU_SHARING_REPORTS - 1, options=SCANNING_OPTIONS) as node:
             cluster = node.cluster
 
             def can_train() -> bool:
@@ -44,7 +45,7 @@ def test_a_workstation_trains_beside_its_desktop_but_not_beside_a_notebook(tmp_p
                 return bool(free_gpus(peer, "training", Needs(gpus=1), (), cluster.state.limits))
 
             await wait_until_async(lambda: cluster.state.peers["n1"].facts.gpus[0].foreign_bytes)
-            cluster.apply_commands(RaiseFeatureLevel(5))
+            cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
             await wait_until_async(can_train)
             assert cluster.state.peers["n1"].gpu_sharing == {FIRST_GPU: GpuSharing(2 * GIB)}
             notebook = GpuProcess("python", 5_000_009, 900)
@@ -60,8 +61,7 @@ def test_the_cluster_knows_the_compute_mode_as_soon_as_the_node_joins(tmp_path: 
     async def go() -> None:
         driver.plays(*build_nvml_script(H100))
         cluster = MemoryCluster()
-        cluster.apply_commands(RaiseFeatureLevel(5))
-        options = replace(LEVEL_5_OPTIONS, upkeep_every_s=3_600.0)
+        options = replace(SCANNING_OPTIONS, upkeep_every_s=3_600.0)
         node = AgentNode(cluster, tmp_path / "n", options=options)
         await node.wait_until_joined()
         gpu_sharing = cluster.state.peers["n1"].gpu_sharing

@@ -11,12 +11,10 @@ from msgspec import structs
 from executors.machine.gpu import idle
 from executors.machine.gpu.grant import GpuAllowlist
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, build_python_template, run_agent_node, run_async_test
 from tests.executors.nvml import Driver
 from tests.support.memory_cluster import QUICK
-from tests.support.waiting import wait_until_async
 
 SHOWS_GPUS = "import os, time; print('sees', os.environ['CUDA_VISIBLE_DEVICES'], flush=True); time.sleep(600)"
 
@@ -26,14 +24,13 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
 ) -> None:
     monkeypatch.setattr(idle, "START_UP_S", 0.0)
     grant = GpuAllowlist.from_setting_and_environment("all", {"CUDA_VISIBLE_DEVICES": "1"})
-    options = replace(OPTIONS, gpu_grant=grant, gpu_scan_every_s=0.0, feature_level=4)
+    options = replace(OPTIONS, gpu_grant=grant, gpu_scan_every_s=0.0)
 
     async def go() -> None:
         driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=0")
         async with run_agent_node(tmp_path / "n", options=options) as one:
             cluster = one.cluster
             assert [gpu.uuid for gpu in cluster.state.peers["n1"].facts.gpus] == ["GPU-b"]
-            cluster.apply_commands(RaiseFeatureLevel(4))
             cluster.change_setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
             cluster.change_setting("template/t", build_python_template(SHOWS_GPUS))
             cluster.add_work("w", "t", needs=Needs(gpus=1))
@@ -42,8 +39,8 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             def is_alerted() -> bool:
                 return any(alarm.kind == "idle_gpus" for alarm in collect_active_alarms(cluster.state))
 
-            await wait_until_async(is_alerted)
+            await cluster.advance_until(is_alerted)
             driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")
-            await wait_until_async(lambda: not is_alerted())
+            await cluster.advance_until(lambda: not is_alerted())
 
     run_async_test(go)

@@ -29,4 +29,5 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
         worker.cluster.change_setting("timing", QUICK)
         for _ in range(3):
             previous_s = runtime.last_heartbeat_s
+            worker.cluster.advance_clock(QUICK.heartbeat_ms / 1000)
             await wait_until_async(lambda previous_s=previous_s: runtime.last_heartbeat_s > previous_s)

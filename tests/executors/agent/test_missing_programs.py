@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureTracker
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
-from tests.executors.agents import GAMES, OPTIONS, build_python_template, run_agent_node
+from tests.executors.agents import GAMES, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
-
-NEWEST = replace(OPTIONS, feature_level=3)
 
 ABSENT = [
     (Template(argv=("{python}", "-c", "pass"), tree="/no/such/tree"), "/no/such/tree"),
@@ -29,8 +25,7 @@ ABSENT = [
 async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
     tmp_path: Path, template: Template, missing: str
 ) -> None:
-    async with run_agent_node(tmp_path, options=NEWEST) as one:
-        one.cluster.apply_commands(RaiseFeatureLevel(3))
+    async with run_agent_node(tmp_path) as one:
         one.assign_job(template)
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
@@ -46,13 +41,12 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
 
 async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     tree = tmp_path / "project"
-    async with run_agent_node(tmp_path / "node", options=NEWEST) as one:
-        one.cluster.apply_commands(RaiseFeatureLevel(3))
+    async with run_agent_node(tmp_path / "node") as one:
         one.assign_job(build_python_template(GAMES, tree=str(tree)))
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         tree.mkdir()
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
-        await wait_until_async(lambda: one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms)
+        one.cluster.skip_backoff("w")
         one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 

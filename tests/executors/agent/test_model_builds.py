@@ -22,7 +22,6 @@ from executors.machine import host
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.storage import packed_tree
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -144,7 +143,6 @@ pathlib.Path(os.environ["RINGRIFT_JOB_DIR"], "result.json").write_text(json.dump
 
 def add_versions(node: Fleet, *model_builds: str) -> list[ProjectVersion]:
     """Add a version for each command, without a model build if it is empty, and select the last version."""
-    node.cluster.apply_commands(RaiseFeatureLevel(5))
     versions = []
     for number, command in enumerate(model_builds, 1):
         version = replace(node.select(BUILD[0], number=number, play=REFEREE), commit=f"{number}" * 40)
@@ -175,6 +173,7 @@ async def wait_for_failure(node: Fleet, name: str) -> Work:
     return node.cluster.work(name)
 
 
+@pytest.mark.system
 def test_each_player_gets_its_version_built_with_its_model_until_the_job_ends(fleet: Any) -> None:  # noqa: F811
     async def go(node: Fleet) -> None:
         patch, _ = add_versions(node, *(f'echo {name} $(cat "$RINGRIFT_MODEL") > engine' for name in ("patch", "base")))
@@ -187,6 +186,7 @@ def test_each_player_gets_its_version_built_with_its_model_until_the_job_ends(fl
     fleet(go)
 
 
+@pytest.mark.system
 def test_a_failed_build_names_the_player_and_becomes_the_log_of_the_job(fleet: Any) -> None:  # noqa: F811
     async def go(node: Fleet) -> None:
         broken, _ = add_versions(node, "echo 'a.c:1:2: err''or: depht'; seq 5000; exit 2", "touch engine")

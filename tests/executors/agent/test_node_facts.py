@@ -2,13 +2,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
-from msgspec import structs
 
 from executors.agent import node_facts
 from executors.agent.options import AgentOptions
 from executors.drivers.local import LocalDriver
+from executors.jobs.logs import JobLogReader
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu import memory_use, xids
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
@@ -17,11 +18,13 @@ from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainGpu, JoinPeer
+from statemachine.feature_levels import LOAD_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.executors.agents import GAMES, WAIT, build_python_template, run_agent_node, run_async_test
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.executors.nvml import Driver
+from tests.support.memory_cluster import PATIENT
 from tests.support.waiting import wait_until_async
 
 EAGER = AgentOptions(
@@ -47,9 +50,9 @@ def test_the_join_carries_the_facts_of_the_machine_and_its_first_gpu_scan(tmp_pa
 
 def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> None:
     async def go() -> None:
-        async with run_agent_node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
+        async with run_agent_node(tmp_path, level=LOAD_REPORTS - 1, options=EAGER, gpus=ScriptedGpus()) as one:
             assert not one.cluster.state.peers["n1"].load
-            one.cluster.apply_commands(RaiseFeatureLevel(2))
+            one.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
             await wait_until_async(lambda: one.cluster.state.peers["n1"].load)
 
     run_async_test(go)
@@ -86,21 +89,15 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
     run_async_test(go)
 
 
-def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> None:
+def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    delete_directories = Mock(side_effect=OSError("input/output error"))
+    monkeypatch.setattr(JobLogReader, "delete_old_job_directories", delete_directories)
+
     async def go() -> None:
         async with run_agent_node(tmp_path, options=EAGER) as one:
-            tries = 0
-
-            def fail(*_: object) -> list[Path]:
-                nonlocal tries
-                tries += 1
-                raise OSError("input/output error")
-
-            one.agent.logs.delete_old_job_directories = fail
-            one.agent.node._last_cleanup_s = -1e9
-            await wait_until_async(lambda: tries)
+            await wait_until_async(lambda: delete_directories.called)
             beats = len(one.cluster.beats)
-            await wait_until_async(lambda: len(one.cluster.beats) > beats)
+            await one.cluster.advance_until(lambda: len(one.cluster.beats) > beats)
             assert not one.task.done()
 
     run_async_test(go)
@@ -113,12 +110,12 @@ def test_changed_facts_are_sent_once_with_the_next_heartbeat(tmp_path: Path, mon
     async def go() -> None:
         gpus = ScriptedGpus()
         async with run_agent_node(tmp_path, options=EAGER, gpus=gpus) as one:
-            await wait_until_async(lambda: one.cluster.beats)
+            await one.cluster.advance_until(lambda: one.cluster.beats)
             assert all(beat.facts is None for beat in one.cluster.beats)
-            one.agent.node._base = structs.replace(one.agent.node._base, cpu_slots=77)
-            await wait_until_async(lambda: one.cluster.state.peers["n1"].facts.cpu_slots == 77)
+            one.cluster.override_status(read_only="marker")
+            await wait_until_async(lambda: one.cluster.state.peers["n1"].facts.not_ready == "marker")
             told = len(one.cluster.beats)
-            await wait_until_async(lambda: len(one.cluster.beats) > told + 2)
+            await one.cluster.advance_until(lambda: len(one.cluster.beats) > told + 2)
             assert sum(beat.facts is not None for beat in one.cluster.beats) == 1
 
     run_async_test(go)
@@ -139,7 +136,7 @@ LOOKING = AgentOptions(
 def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1", "event gpu=GPU-1 xid=79 number=1")
             await wait_until_async(lambda: row().gpu_drains)
@@ -150,7 +147,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
             assert not row().draining
             one.cluster.apply_commands(DrainGpu("n1", "GPU-1", False))
             looks = one.agent.node._scanned_s
-            await wait_until_async(lambda: one.agent.node._scanned_s > looks)
+            await one.cluster.advance_until(lambda: one.agent.node._scanned_s > looks)
             assert not row().gpu_drains
 
     run_async_test(go)
@@ -159,7 +156,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
 def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
             await wait_until_async(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
@@ -173,7 +170,7 @@ def test_all_instances_of_a_mig_device_are_drained(tmp_path: Path, driver: Drive
 
     async def go() -> None:
         driver.plays(*divided)
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays(*divided, "event gpu=GPU-0 xid=48 number=1")
             await wait_until_async(lambda: len(one.cluster.state.peers["n1"].gpu_drains) == 2)
 
@@ -187,7 +184,7 @@ def test_foreign_gpu_processes_and_lost_gpus_are_reported(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             gpus = lambda: one.cluster.state.peers["n1"].facts.gpus  # noqa: E731
             assert [g.foreign_bytes for g in gpus()] == [0, 0]
             driver.plays("device uuid=GPU-0 used=31", "process gpu=GPU-0 pid=1 used=30", "device uuid=GPU-1 lost=1")
@@ -200,10 +197,7 @@ def test_foreign_gpu_processes_and_lost_gpus_are_reported(
     run_async_test(go)
 
 
-def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
-    tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.2)
+def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(tmp_path: Path, driver: Driver) -> None:
     up, over = tmp_path / "up", tmp_path / "over"
     waits = (
         f"import os, time\nopen({str(up)!r}, 'w').close()\nwhile not os.path.exists({str(over)!r}): time.sleep(0.01)\n"
@@ -211,7 +205,7 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             gpu = lambda: one.cluster.state.peers["n1"].facts.gpus[0]  # noqa: E731
             one.cluster.change_setting("template/t", build_python_template(waits + GAMES))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
@@ -220,6 +214,8 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
             driver.plays("device uuid=GPU-0 used=40")
             over.touch()
             await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
+            await wait_until_async(lambda: one.agent.node.unavailable_gpus)
+            one.cluster.advance_clock(node_facts.GPU_SETTLE_S)
             await wait_until_async(lambda: gpu().fault)
             assert one.agent.node.unavailable_gpus == {"GPU-0"}
             assert gpu().foreign_bytes == 0
@@ -260,7 +256,7 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0 total=96 numa=1")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             one.cluster.change_setting("template/t", build_python_template(GAMES))
             driver.plays("device uuid=GPU-0 total=96 used=70 numa=1")
             for work in ("first", "second"):
@@ -290,7 +286,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
     monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
 
     async def go() -> None:
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=Silent()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=Silent()) as one:
             one.cluster.change_setting("template/t", build_python_template(GAMES))
             for work in ("first", "second"):
                 one.cluster.add_work(work, "t", needs=Needs(gpus=1))
@@ -308,7 +304,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
 def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             one.cluster.change_setting("template/t", build_python_template(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1, vram_bytes=GIB))
             job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
@@ -332,7 +328,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
     async def go() -> None:
         stranger = "process gpu=GPU-0 pid=800000 used=0.1"
         driver.plays("device uuid=GPU-0 total=80 used=0", stranger)
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             one.cluster.change_setting("template/t", build_python_template(WAIT))
             programs = [stranger]
             await wait_until_async(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
@@ -343,7 +339,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
                 programs.append(f"process gpu=GPU-0 pid={900000 + number} used=9")
                 driver.plays(f"device uuid=GPU-0 total=80 used={9 * (number + 1)}", *programs)
                 looked = one.agent.node._scanned_s
-                await wait_until_async(lambda looked=looked: one.agent.node._scanned_s > looked)
+                await one.cluster.advance_until(lambda looked=looked: one.agent.node._scanned_s > looked)
             assert one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 0
             assert one.agent.node.telemetry[0].foreign_bytes == GIB // 10
 
@@ -357,7 +353,7 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", PATIENT, options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
             one.cluster.change_setting("template/t", build_python_template(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
@@ -367,7 +363,7 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
             one.cluster.apply_commands(StopJob(job.job, job.fence, "enough"))
             await wait_until_async(lambda: one.agent.node.unavailable_gpus)
             assert row().facts.gpus[0].foreign_bytes == 0
-            monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
+            one.cluster.advance_clock(node_facts.GPU_SETTLE_S)
             await wait_until_async(lambda: not one.agent.node.unavailable_gpus)
             await wait_until_async(
                 lambda: row().facts.gpus[0].foreign_bytes == 40 * GIB and not row().facts.gpus[0].fault

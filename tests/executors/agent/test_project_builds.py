@@ -6,7 +6,11 @@ import errno
 import hashlib
 import io
 import os
+import shlex
+import shutil
+import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,14 +19,15 @@ from typing import Any
 import pytest
 
 from executors.agent import project_builds
+from executors.drivers.local import LocalDriver
 from executors.engines import version_players
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
+from executors.storage.store import BlobStore
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import WorkStatus
@@ -34,9 +39,8 @@ from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
 from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
 from tests.executors.holders import Holder
+from tests.support.memory_cluster import PATIENT
 from tests.support.waiting import wait_until_async
-
-NEWEST = replace(OPTIONS, feature_level=5)
 
 PLAY = """
 import json, os, pathlib
@@ -47,7 +51,11 @@ seen = {"had": " ".join(sorted(path.name for path in here.iterdir())), "built": 
 open(os.environ["RINGRIFT_JOB_DIR"] + "/result.json", "w").write(json.dumps({"metrics": seen}))
 """
 #: each build leaves a line in a file outside of the tree
-BUILD = ("mkdir -p env/bin && ln -s $(command -v python3) env/bin/python", "echo one >> {log}", "echo made > built.txt")
+BUILD = (
+    f"mkdir -p env/bin && ln -s {shlex.quote(sys.executable)} env/bin/python",
+    "echo one >> {log}",
+    "echo made > built.txt",
+)
 RUNS = Template(argv=("{python}", "{tree}/play.py"), project="othello")
 
 
@@ -56,7 +64,6 @@ class Fleet:
 
     def __init__(self, one: AgentNode, holders: list[Holder], log: Path) -> None:
         self.one, self.cluster, self.holders, self._log = one, one.cluster, holders, log
-        self.cluster.apply_commands(RaiseFeatureLevel(3))
         self.cluster.change_setting("template/t", RUNS)
 
     def select(self, *build: str, number: int = 1, play: str = PLAY) -> ProjectVersion:
@@ -95,12 +102,12 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Callable[[Callable[[Fleet], Any]], None]]:
+def fleet(tmp_path: Path) -> Iterator[Callable[..., None]]:
     holders: list[Holder] = []
 
-    def go(test: Callable[[Fleet], Any]) -> None:
+    def go(test: Callable[[Fleet], Any], **agent: Any) -> None:
         async def steps() -> None:
-            async with run_agent_node(tmp_path / "node", options=NEWEST) as one:
+            async with run_agent_node(tmp_path / "node", PATIENT, **agent) as one:
                 await test(Fleet(one, holders, tmp_path / "builds.log"))
 
         run_async_test(steps)
@@ -168,6 +175,7 @@ def test_insufficient_disk_space_for_a_version_is_a_machine_fault(fleet: Any, mo
     fleet(go)
 
 
+@pytest.mark.system
 def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         go_on = tmp_path / "go-on"
@@ -193,28 +201,32 @@ def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_pa
     fleet(go)
 
 
-@pytest.mark.parametrize(("resource", "limit"), [("time", "60 min"), ("disk", "100 %")])
+@pytest.mark.parametrize(("resource", "limit"), [("time", "60 min"), ("disk", "50 %")])
 def test_build_that_exceeds_its_limits_is_terminated(
     fleet: Any, monkeypatch: pytest.MonkeyPatch, resource: str, limit: str
 ) -> None:
     monkeypatch.setattr(project_builds, "RENEW_S", 0.1)
+    disk = SimpleNamespace(total=2**40, used=0, free=2**40)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
 
     async def go(one: Fleet) -> None:
         version = one.select("sleep 600")
         one.begin("a")
         await wait_until_async(lambda: building(one.one))
-        projects = one.one.agent.resources.store.projects
         if resource == "disk":
-            monkeypatch.setattr(projects, "_disk_floor", FreeSpaceThreshold(100.0, 2**60))
+            disk.free = 0
         else:
-            monkeypatch.setattr(projects, "_clock", SimpleNamespace(boot_s=lambda: 2.0**40, wall_ms=lambda: 0))
+            one.cluster.advance_clock(project_builds.BUILD_TIMEOUT_S)
         assert limit in await one.lacks(version)
         assert not building(one.one)
 
-    fleet(go)
+    fleet(go, options=replace(OPTIONS, disk_floor=FreeSpaceThreshold(50.0, 2**39)))
 
 
+@pytest.mark.system
 def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path / "node/artifacts")
+
     async def go(one: Fleet) -> None:
         one.select(*BUILD)
         one.begin("a")
@@ -228,7 +240,7 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         assert await projects.delete_unused_builds() == 1
         (tmp_path / "go").touch()
         await wait_until_async(lambda: projects.built_version_digests == {used.digest})
-        one.one.agent.resources.store.blobs.quota_bytes = 1
+        blobs.quota_bytes = 1
         await one.one.agent.storage.inventory.evict()
         await one.completed("b")
         await wait_until_async(lambda: not one.one.agent.runners)
@@ -236,12 +248,11 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         assert not projects.built_version_digests
         assert not list((one.one.data_dir / "projects").iterdir())
 
-    fleet(go)
+    fleet(go, blobs=blobs)
 
 
-def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
+def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
-        object.__setattr__(one.one.agent.resources.store, "projects", None)  # The store is frozen.
         version = one.select(*BUILD)
         one.begin("a")
         assert "othello" in await one.lacks(version)
@@ -250,7 +261,9 @@ def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
             "it is never retried"
         )
 
-    fleet(go)
+    # As on an SSH host, an agent that is given its driver has no build cache.
+    with ThreadPoolExecutor(4) as threads:
+        fleet(go, driver=LocalDriver(tmp_path / "node", threads, threads))
 
 
 def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]:
@@ -288,6 +301,7 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     return players
 
 
+@pytest.mark.system
 def test_two_versions_play_each_other_in_one_evaluation(fleet: Any, tmp_path: Path) -> None:
     thinks = Path(sticks.program(tmp_path).argv[1]).read_text()
 
@@ -327,7 +341,9 @@ def test_a_build_gets_the_secrets_and_its_error_hides_them(tmp_path: Path) -> No
     holders: list[Holder] = []
 
     async def steps() -> None:
-        async with run_agent_node(tmp_path / "node", options=replace(NEWEST, program_env_file=secrets)) as started_node:
+        async with run_agent_node(
+            tmp_path / "node", options=replace(OPTIONS, program_env_file=secrets)
+        ) as started_node:
             fleet = Fleet(started_node, holders, tmp_path / "builds.log")
             version = fleet.select("printenv INDEX_KEY | tee {log} && false")
             fleet.begin("w1")

@@ -11,13 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
 from statemachine.schema.jobs import LIVE_JOB, Actual
 from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.settings import Timing
-from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart
 from tests.executors.agents import AgentNode, build_python_template, list_job_pids, run_async_test
 from tests.support.memory_cluster import MemoryCluster
@@ -55,7 +53,7 @@ finish()
 
 
 def place_what_waits(cluster: MemoryCluster) -> None:
-    cluster.apply_commands(ChangeSetting("timing", settings_codec.encode(TIMING)))  # moves the clock
+    cluster.advance_clock(0.03)
     for work in list(cluster.state.work.values()):
         live = sum(job.actual in LIVE_JOB for job in cluster.state.jobs.values())
         if work.status is WorkStatus.PENDING and work.ready_at_ms <= cluster.state.now_ms and live < 8:
@@ -83,11 +81,12 @@ async def trouble(one: AgentNode, dice: random.Random) -> None:
     elif roll < 0.25:
         # An agent that has just started sends no heartbeats: it asks to join.
         refused, cluster.is_disconnected = cluster.refused_heartbeats + cluster.refused_proposals, True
-        await wait_until_async(lambda: cluster.refused_heartbeats + cluster.refused_proposals > refused)
+        await cluster.advance_until(lambda: cluster.refused_heartbeats + cluster.refused_proposals > refused)
         cluster.is_disconnected = False
 
 
 @pytest.mark.parametrize(("items", "max_rolls"), [(6, 60), pytest.param(20, 250, marks=pytest.mark.long("test-chaos"))])
+@pytest.mark.system
 def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
     tmp_path: Path, items: int, max_rolls: int
 ) -> None:
@@ -115,7 +114,7 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
                 async with asyncio.timeout(0.03):
                     await cluster.wait_for(cluster.machine.index + 1, 1.0)
         await one.wait_until_joined()  # by then it has adopted what the last crash left
-        await wait_until_async(lambda: not one.agent.runners)
+        await cluster.advance_until(lambda: not one.agent.runners)
         counted = sum(w.counts.get("games", 0) for w in cluster.state.work.values() if w.status is WorkStatus.COMPLETED)
         assert cluster.state.totals[""].games == counted
         assert not one.agent.resources.state_db.list_job_records()

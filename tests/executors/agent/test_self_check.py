@@ -23,6 +23,7 @@ from statemachine.alarms.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_agent_node
+from tests.support.manual_clock import ManualClock
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -100,6 +101,7 @@ async def test_a_node_without_slots_and_gpus_is_not_checked(tmp_path: Path, monk
         assert not one.agent.status().not_ready
 
 
+@pytest.mark.system
 async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     variables = tmp_path / "programs.env"
     variables.touch(mode=0o600)
@@ -112,10 +114,21 @@ async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypa
 
 
 async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) -> None:
+    is_started = asyncio.Event()
+
+    class ObservedDriver(LocalDriver):
+        async def wait_for_shim_exit(self, folder: Path, process: process_control.ProcessIdentity) -> None:
+            is_started.set()
+            await super().wait_for_shim_exit(folder, process)
+
     with ThreadPoolExecutor(2) as threads:
-        probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
+        clock = ManualClock()
+        probes = ProbeRunner(ObservedDriver(tmp_path, threads, threads), tmp_path, clock=clock)
+        probe = asyncio.create_task(probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)}))
+        await wait_until_async(lambda: is_started.is_set() and shim.find_job_pids(str(tmp_path), "PROBE"))
+        clock.advance(0.5)
         with pytest.raises(ProbeError, match=r"\b0\.5\b"):
-            await probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)})
+            await probe
     await wait_until_async(lambda: not shim.find_job_pids(str(tmp_path), "PROBE"))
     assert not list((tmp_path / "jobs").iterdir())
 

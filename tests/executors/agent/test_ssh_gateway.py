@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
@@ -19,8 +20,11 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, build_python_template
 from tests.executors.hosts import SshGatewaySite, build_progress_template, build_ssh_target, run_ssh_gateway
+from tests.support.memory_cluster import QUICK
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
+
+pytestmark = pytest.mark.system
 
 
 async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_given_up(
@@ -92,17 +96,32 @@ def replace_gateway(host: settings.Host, gateway: str) -> settings.Host:
     return settings.Host(**{**{f: getattr(host, f) for f in host.__struct_fields__}, "gateway": gateway})
 
 
-async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) -> None:
-    async with run_ssh_gateway(server, tmp_path) as one:
+async def test_rebooted_host_has_no_earlier_state(
+    server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call_host = SshConnection.call
+    boot_id = "before"
+
+    async def report_boot_id(*arguments: Any, **fields: Any) -> Any:
+        response = await call_host(*arguments, **fields)
+        if isinstance(response, dict) and "boot_id" in response:
+            response["boot_id"] = boot_id
+        return response
+
+    monkeypatch.setattr(SshConnection, "call", report_boot_id)
+    monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
+    async with run_ssh_gateway(server, tmp_path, timing=structs.replace(QUICK, suspect_after_ms=5_000)) as one:
         job = one.assign_job("w1", build_python_template(WAIT))
         await one.wait_for_output(job.job, "up")
-        post = one.gateway.hosts["h1"]
-        post.agent.resources.state_db._execute_write("update attempt set boot_id = 'before'")
-        post.driver._connection.boot_id = "before"
+        host = one.gateway.hosts["h1"]
+        boot_id = "after"
         one.proxy.cut()
-        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
-        assert one.cluster.state.jobs[job.job].error_class == "lost"
-        assert not one.list_remote_job_pids()
+        await wait_until_async(lambda: host.agent and host.agent.resources.boot_id == "after")
+        # The cluster accepts another boot only after the previous agent has been silent for this long.
+        one.cluster.advance_clock(6)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
+        # Unlike a real reboot, the simulated one leaves a process, which the new agent must not adopt.
+        await wait_until_async(lambda: not one.runners and not one.list_remote_job_pids())
 
 
 async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: Path) -> None:
@@ -163,7 +182,7 @@ async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd,
         await one.wait_for_output(first.job, "beat")
         second = one.assign_job("w2", build_python_template(GAMES))
         beats = len(one.cluster.beats)
-        await wait_until_async(lambda: len(one.cluster.beats) >= beats + 5)
+        await one.cluster.advance_until(lambda: len(one.cluster.beats) >= beats + 5)
         assert one.cluster.state.jobs[second.job].actual is Actual.PENDING
         (tmp_path / "go").touch()
         await one.wait_for_work_status("w2")

@@ -8,19 +8,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from msgspec import structs
 
 from executors.agent.interactive import trial
 from executors.machine.preemption_notice import PreemptionNoticePoller
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
-from statemachine.commands.peers import Beat, DrainPeer, RecordHeartbeats
+from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
 from statemachine.settings.templates import Template
 from tests.executors.agents import OPTIONS, run_agent_node
 from tests.executors.hosts import run_ssh_gateway
 from tests.executors.process import stop_programs
-from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -32,12 +29,6 @@ TEMPLATE = Template(
     stop_target="main",
 )
 slow = pytest.mark.long("test-slow")
-
-
-def raise_feature_level(cluster: MemoryCluster) -> None:
-    peers = cluster.state.peers.values()
-    beats = [Beat(peer.peer, peer.incarnation, structs.replace(peer.facts, feature_level=5)) for peer in peers]
-    cluster.apply_commands(RecordHeartbeats(tuple(beats)), RaiseFeatureLevel(5))
 
 
 def assert_trainer_saved(log: Path) -> None:
@@ -54,7 +45,6 @@ def assert_trainer_saved(log: Path) -> None:
 async def test_a_trainer_on_a_node_saves(tmp_path: Path, cause: str) -> None:
     options = replace(OPTIONS, notice=PreemptionNoticePoller(tmp_path / "notice"), notice_every_s=0.05)
     async with run_agent_node(tmp_path / "n1", options=options) as node:
-        raise_feature_level(node.cluster)
         job = node.assign_job(TEMPLATE, **({"timeout_ms": 5_000} if cause == "limit" else {}))
         await node.wait_for_output(job.job, "up\n")
         if cause == "restart":
@@ -64,6 +54,9 @@ async def test_a_trainer_on_a_node_saves(tmp_path: Path, cause: str) -> None:
             node.cluster.apply_commands(CancelWork("w"))
         elif cause == "drain":
             node.cluster.apply_commands(DrainPeer("n1", True, deadline_ms=1))
+            node.cluster.advance_clock(1)
+        elif cause == "limit":
+            node.cluster.advance_clock(5)
         elif cause == "notice":
             (tmp_path / "notice").write_text("soon")
         elif cause == "shutdown":
@@ -75,7 +68,6 @@ async def test_a_trainer_on_a_node_saves(tmp_path: Path, cause: str) -> None:
 @slow
 async def test_a_trainer_on_an_ssh_host_saves(server: Sshd, tmp_path: Path) -> None:
     async with run_ssh_gateway(server, tmp_path) as site:
-        raise_feature_level(site.cluster)
         job = site.assign_job("w", TEMPLATE)
         await site.wait_for_output(job.job, "up\n")
         site.cluster.apply_commands(StopJob(job.job, job.fence, "by hand"))

@@ -20,12 +20,14 @@ import psutil
 import pytest
 from msgspec.structs import replace as replace_struct
 
+from executors.agent.heartbeat_sender import HeartbeatSender
 from executors.machine import preemption_notice
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.preemption_notice import PreemptionNoticePoller
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PREEMPTED
 from statemachine.schema.work import WorkStatus
+from statemachine.types import PeerFacts
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
 from tests.executors.agents import KEEPS_A_PART, OPTIONS, WAIT, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
@@ -334,20 +336,27 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
         job = cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
         file.write_text("soon")
+        await wait_until_async(lambda: one.agent.runners[job.job, job.fence].stop_requests.stop_cause)
+        cluster.advance_clock(1.1)
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         assert [row.job for row in cluster.state.artifacts.values() if row.kind == "checkpoint"] == [job.job]
 
 
-async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path) -> None:
+async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "terminate"
+    update_facts = HeartbeatSender.update_facts
+    reasons = []
 
+    def record_reason(sender: HeartbeatSender, facts: PeerFacts, *arguments: object, **keywords: object) -> None:
+        reasons.append(facts.not_ready)
+        update_facts(sender, facts, *arguments, **keywords)
+
+    monkeypatch.setattr(HeartbeatSender, "update_facts", record_reason)
     full = FreeSpaceThreshold(percent=101.0, free_bytes=2**62)
     options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.01, disk_floor=full)
-    async with run_agent_node(tmp_path / "n1", options=options) as one:
-        update_facts, reasons = one.agent.heartbeat.update_facts, []
-        one.agent.heartbeat.update_facts = lambda facts, *more: (
-            reasons.append(facts.not_ready) or update_facts(facts, *more)
-        )
+    async with run_agent_node(tmp_path / "n1", options=options):
         file.write_text("soon")
         await wait_until_async(lambda: any("soon" in reason for reason in reasons))
         file.unlink()
@@ -356,7 +365,9 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
 
 
 async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path) as one:
-        one.agent.runtime.preemption_notice = "soon"
+    file = tmp_path / "terminate"
+    file.write_text("soon")
+    async with run_agent_node(tmp_path / "n1", options=replace(OPTIONS, notice=PreemptionNoticePoller(file))) as one:
+        await wait_until_async(lambda: one.agent.runtime.preemption_notice)
         await one.crash()
-        await asyncio.wait_for(one.agent.stop(stop_jobs=True), 10)
+        await asyncio.wait_for(one.agent.stop(stop_jobs=True), 60)

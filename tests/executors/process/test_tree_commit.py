@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import subprocess
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from executors.process import tree_commit
 from executors.storage.file_copies import copy_tree
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import projects
-from tests.executors.agents import GAMES, OPTIONS, build_python_template, run_agent_node
+from tests.executors.agents import GAMES, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 
@@ -83,8 +81,7 @@ def test_a_tree_of_which_git_knows_nothing_has_no_commit(
 
 
 async def test_the_result_of_a_job_has_the_commit_of_its_tree(tmp_path: Path, tree: Path) -> None:
-    async with run_agent_node(tmp_path / "node", options=replace(OPTIONS, feature_level=3)) as one:
-        one.cluster.apply_commands(RaiseFeatureLevel(3))
+    async with run_agent_node(tmp_path / "node") as one:
         one.assign_job(build_python_template(GAMES, tree=str(tree)))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics[projects.COMMIT] == git(tree, "rev-parse", "HEAD")

@@ -11,7 +11,6 @@ import numpy as np
 import pytest
 import regex
 
-from executors.agent.options import AgentOptions
 from executors.game_records import counting
 from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
@@ -306,13 +305,13 @@ async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: 
 
 
 async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
+    async with run_agent_node(tmp_path) as one:
         job = one.assign_job(
             build_python_template(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay"
         )
-        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
+        await one.cluster.advance_until(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         # The first count can come from the output file, before the program has printed its total.
-        await wait_until_async(lambda: one.cluster.state.jobs[job.job].total)
+        await one.cluster.advance_until(lambda: one.cluster.state.jobs[job.job].total)
         assert one.cluster.state.jobs[job.job].total == {"games": 10_000}
         one.cluster.apply_commands(StopJob(job.job, job.fence, "the test has seen enough"))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
@@ -331,11 +330,11 @@ async def test_a_script_that_made_nothing_fails_although_it_exits_with_0(tmp_pat
 
 
 async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
+    async with run_agent_node(tmp_path) as one:
         gate = tmp_path / "gate"
         script = plays(60, 0) + f"        while number == 30 and not os.path.exists({str(gate)!r}): time.sleep(0.01)\n"
         job = one.assign_job(build_python_template(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
-        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
+        await one.cluster.advance_until(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         await one.crash()
         await one.restart_agent()
         gate.touch()

@@ -173,6 +173,7 @@ def read_games(job_dir: Path) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("engine", ["diverse", pytest.param("random", marks=LONG)])
+@pytest.mark.system
 def test_processes_play_distinct_games_with_the_network_of_the_job(tmp_path: Path, model: Path, engine: str) -> None:
     options = ["--config=connect4_2p", f"--model={model}", f"--engine={engine}", "--simulations=2", "--shard-games=2"]
     for name, size in (("two", ["--games=9", "--processes=2"]), ("one", ["--games=4"])):

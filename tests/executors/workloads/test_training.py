@@ -137,6 +137,7 @@ def test_a_checkpoint_of_another_optimizer_is_not_continued(
     assert programs.progress(tmp_path)[0]["counts"]["steps"] == 0
 
 
+@pytest.mark.system
 def test_sigterm_ends_in_a_checkpoint_and_the_next_attempt_goes_on_from_it(tmp_path: Path, shard: Path) -> None:
     words = [*SMALL, "--data", str(shard), "--steps", "100000"]
     process = programs.start(tmp_path, "training", *words)

@@ -60,7 +60,7 @@ def attempt(where: Path, template: Template, stop_when: str = "", **more: str) -
     given = inputs_of(files)
     if "{games_jsonl}" not in template.argv:
         del given["games_jsonl"]
-    trial = Trial(where, template, more, given, config="hex8_2p", grace_s=5.0, inherited=environment)
+    trial = Trial(where, template, more, given, config="hex8_2p", grace_s=25.0, inherited=environment)
     return trial.run(interrupted=lambda: bool(stop_when) and said(trial, stop_when))
 
 

@@ -13,6 +13,7 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob, StopJob
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import PROGRAM_STATUS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
@@ -86,7 +87,7 @@ async def test_failure_is_reported_with_its_class_and_final_output(
     tmp_path: Path, code: str, error_class: str, words: str
 ) -> None:
     async with run_agent_node(tmp_path) as one:
-        job = one.assign_job(build_python_template(code))
+        job = one.assign_job(build_python_template(code), work_type="selfplay")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == error_class
@@ -95,11 +96,11 @@ async def test_failure_is_reported_with_its_class_and_final_output(
 
 
 @pytest.mark.parametrize(
-    ("template", "words"),
-    [("bad", "{missing}"), ("absent", "/no/such/program")],
+    ("template", "words", "level"),
+    [("bad", "{missing}", SUPPORTED_FEATURE_LEVEL), ("absent", "/no/such/program", PROGRAM_STATUS - 1)],
 )
-async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str) -> None:
-    async with run_agent_node(tmp_path) as one:
+async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str, level: int) -> None:
+    async with run_agent_node(tmp_path, level=level) as one:
         one.cluster.change_setting("template/bad", Template(argv=("{python}", "{missing}")))
         one.cluster.change_setting("template/absent", Template(argv=("/no/such/program",)))
         one.cluster.add_work("w", template)
@@ -140,7 +141,9 @@ async def test_a_cancelled_item_ends_its_process_and_publishes_nothing(tmp_path:
 
 async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
-        job = one.assign_job(build_python_template(WAIT), timeout_ms=300)
+        job = one.assign_job(build_python_template(WAIT), timeout_ms=3_000)
+        await one.wait_for_output(job.job, "up")
+        one.cluster.advance_clock(3)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "timeout"
 

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import shutil
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.jobs import FailJob
-from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
-from statemachine.types import PeerFacts
-from tests.executors import hosts
 from tests.executors.agent.runner.steps import test_checkpoint_fallback as fallback
 from tests.executors.agent.runner.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
 from tests.executors.agents import build_python_template
@@ -21,14 +17,14 @@ from tests.executors.hosts import run_ssh_gateway
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 
 async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_is_the_fallback(
-    server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: Sshd, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, feature_level=4))
     async with run_ssh_gateway(server, tmp_path) as gateway:
         cluster, directory = gateway.cluster, gateway.root / "c1/h1/checkpoints/w"
-        cluster.apply_commands(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
         enable(cluster)
         job = gateway.assign_job("w", build_python_template(RESUMES))
         await gateway.wait_for_output(job.job, "up")
@@ -55,13 +51,10 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
 
 
 async def test_a_host_falls_back_although_its_torn_directory_is_based_on_the_previous_checkpoint(
-    server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: Sshd, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, feature_level=5))
     async with run_ssh_gateway(server, tmp_path) as gateway:
         cluster = gateway.cluster
-        cluster.apply_commands(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=5)))
-        fallback.enable_fallback(cluster)
         # The third job restores the marker that the host would have if that job had run on another host.
         at_start = f"""
 import shutil

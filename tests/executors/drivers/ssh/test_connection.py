@@ -36,6 +36,7 @@ from tests.support.sshd import Sshd
         (lambda d, s: replace(d, python="/no/python"), HostUnreachable, "/no/python"),
     ],
 )
+@pytest.mark.system
 async def test_a_host_that_cannot_be_trusted_or_used_is_unreachable_with_the_reason(
     server: Sshd, tmp_path: Path, change: Callable[[SshTarget, Sshd], SshTarget], error: type[Exception], named: str
 ) -> None:
@@ -47,6 +48,7 @@ async def test_a_host_that_cannot_be_trusted_or_used_is_unreachable_with_the_rea
     assert caught.type is error
 
 
+@pytest.mark.system
 async def test_a_port_without_a_server_is_named(server: Sshd, tmp_path: Path) -> None:
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
@@ -55,6 +57,7 @@ async def test_a_port_without_a_server_is_named(server: Sshd, tmp_path: Path) ->
             await SshConnection.open(replace(build_ssh_target(server, tmp_path), port=port))
 
 
+@pytest.mark.system
 async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_path: Path) -> None:
     known = tmp_path / "known"
     known.write_text(f"[127.0.0.1]:{server.port} {server.host_key}\n")
@@ -69,6 +72,7 @@ async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_pat
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.system
 async def test_keys_and_known_hosts_are_read_as_editors_save_them(server: Sshd, tmp_path: Path, encoding: str) -> None:
     known, key = tmp_path / "known", tmp_path / "key"
     known.write_text(f"[127.0.0.1]:{server.port} {server.host_key}\n", encoding=encoding, newline="\r\n")
@@ -80,12 +84,14 @@ async def test_keys_and_known_hosts_are_read_as_editors_save_them(server: Sshd, 
     await link.close()
 
 
+@pytest.mark.system
 async def test_a_pinned_key_may_be_a_line_of_ssh_keyscan(server: Sshd, tmp_path: Path) -> None:
     line = f"# 127.0.0.1:{server.port} SSH-2.0-OpenSSH\n[127.0.0.1]:{server.port} {server.host_key}\n"
     link = await SshConnection.open(replace(build_ssh_target(server, tmp_path), host_key=line))
     await link.close()
 
 
+@pytest.mark.system
 async def test_a_key_of_putty_is_named(server: Sshd, tmp_path: Path) -> None:
     key = tmp_path / "key.ppk"
     key.touch(0o600)
@@ -95,6 +101,7 @@ async def test_a_key_of_putty_is_named(server: Sshd, tmp_path: Path) -> None:
         await SshConnection.open(replace(build_ssh_target(server, tmp_path), key_file=key))
 
 
+@pytest.mark.system
 async def test_a_locked_key_is_named_and_the_configuration_of_the_gateways_user_is_not_read(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,6 +117,7 @@ async def test_a_locked_key_is_named_and_the_configuration_of_the_gateways_user_
         await SshConnection.open(replace(build_ssh_target(server, tmp_path), key_file=key))
 
 
+@pytest.mark.system
 async def test_an_agent_that_lost_the_host_to_another_starts_nothing_there(server: Sshd, tmp_path: Path) -> None:
     old, new = (
         await SshConnection.open(build_ssh_target(server, tmp_path)),
@@ -127,6 +135,7 @@ async def test_an_agent_that_lost_the_host_to_another_starts_nothing_there(serve
     await new.close()
 
 
+@pytest.mark.system
 async def test_a_host_without_linux_is_named_in_the_log(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -145,6 +154,7 @@ async def test_a_host_without_linux_is_named_in_the_log(
     assert limits.backoff.remaining_backoff_s("h1")
 
 
+@pytest.mark.system
 async def test_requests_that_are_cut_while_they_are_sent_fail_once(server: Sshd, tmp_path: Path) -> None:
     link = await SshConnection.open(build_ssh_target(server, tmp_path))
     calls = [asyncio.create_task(link.call("hello", bytes(1 << 20))) for _ in range(3)]

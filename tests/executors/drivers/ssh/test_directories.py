@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from msgspec.structs import replace
+import pytest
 
 from executors.storage import directory_archive
 from executors.storage.store import BlobStore
@@ -14,7 +14,6 @@ from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Input, Output
 from tests.executors.agents import run_agent_node
 from tests.executors.hosts import run_ssh_gateway
-from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -23,11 +22,6 @@ SCRIPT = 'echo step >> "$1/steps"; mkdir -p out/net/empty; cp "$1/steps" out/net
 TEMPLATE = Template(
     ("sh", "-c", SCRIPT, "sh", "{state}"), state=True, outputs=(OutputRule("n*", "weights", directory=True),)
 )
-
-
-def use_level_4(cluster: MemoryCluster) -> None:
-    """Set the feature level directly, because the agents of these fixtures announce level 1."""
-    cluster.state.cluster = replace(cluster.state.cluster, feature_level=4)
 
 
 def as_inputs(outputs: tuple[Output, ...]) -> tuple[Input, ...]:
@@ -50,7 +44,6 @@ def check_second_job(outputs: tuple[Output, ...], blobs: BlobStore, place: Path)
 async def test_on_a_node(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as local:
         cluster = local.cluster
-        use_level_4(cluster)
         first = local.assign_job(TEMPLATE)
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         cluster.add_work("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
@@ -61,9 +54,9 @@ async def test_on_a_node(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.system
 async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:
     async with run_ssh_gateway(server, tmp_path) as remote:
-        use_level_4(remote.cluster)
         first = remote.assign_job("w1", TEMPLATE)
         await remote.wait_for_work_status("w1")
         second = remote.assign_job("w2", TEMPLATE, inputs=as_inputs(remote.cluster.state.jobs[first.job].outputs))

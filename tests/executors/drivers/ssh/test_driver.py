@@ -19,11 +19,13 @@ from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, build_python_template
 from tests.executors.hosts import run_ssh_gateway
-from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd, latin_1
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
 
+
+@pytest.mark.smoke
 async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gateways_name(
     server: Sshd, tmp_path: Path
 ) -> None:
@@ -50,9 +52,10 @@ async def test_remote_failure_has_its_class_and_final_output(server: Sshd, tmp_p
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.exit_code) == ("user", 1)
         assert "board-marker" in row.error
-        two = one.assign_job("w2", replace_tree(build_python_template(WAIT), "/nowhere/at/all"))
-        await wait_until_async(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
-        assert "/nowhere/at/all" in one.cluster.state.jobs[two.job].error
+        one.assign_job("w2", replace_tree(build_python_template(WAIT), "/nowhere/at/all"))
+        await one.wait_for_work_status("w2", WorkStatus.PENDING)
+        assert "/nowhere/at/all" in one.cluster.work("w2").reason
+        assert one.cluster.work("w2").attempts == 0
 
 
 async def test_nobody_else_on_the_host_may_read_what_a_program_was_started_with(server: Sshd, tmp_path: Path) -> None:
@@ -114,7 +117,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
         (row,) = [row for row in one.cluster.state.artifacts.values() if row.kind == "checkpoint"]
         await wait_until_async(lambda: one.cluster.state.artifacts[row.digest].holders == ("gate",))
         shutil.rmtree(one.root / "c1/h1/checkpoints/w1")  # as if it had been another host
-        await wait_until_async(lambda: ready(one.cluster, "w1"))
+        one.cluster.skip_backoff("w1")
         one.cluster.place_work("w1", "h1")
         await one.wait_for_work_status("w1")
         await wait_until_async(lambda: list((one.root / "c1/h1/checkpoints").iterdir()) == [])
@@ -143,18 +146,12 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
         await one.crash()
         one.start_gateway()
         await one.register_host()
-        await one.wait_for_work_status("w1")
+        await one.cluster.advance_until(lambda: one.cluster.work("w1").status is WorkStatus.COMPLETED)
         row = one.cluster.state.jobs[job.job]
         assert (row.counts, row.times_restarted, len(one.cluster.jobs_of("w1"))) == ({"games": 3}, 2, 1)
         (output,) = row.outputs
         assert one.blobs.path(output.digest).read_bytes() == b"of start 3"
         await wait_until_async(lambda: one.list_remote_job_dirs() == [])
-
-
-def ready(cluster: MemoryCluster, work: str) -> bool:
-    """Advance the cluster clock and return whether the item's backoff has expired."""
-    cluster.apply()
-    return cluster.state.work[work].ready_at_ms <= cluster.state.now_ms
 
 
 READS_ITS_SPEC = """

@@ -7,6 +7,8 @@ import hashlib
 import os
 from pathlib import Path
 
+import pytest
+
 from executors.jobs.logs import JobLogReader
 from executors.process import shim
 from statemachine.commands.artifacts import RegisterArtifact
@@ -15,6 +17,8 @@ from tests.executors.agents import GAMES, STUBBORN, build_python_template
 from tests.executors.hosts import build_progress_template, run_ssh_gateway
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
+
+pytestmark = pytest.mark.system
 
 
 async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:

@@ -93,12 +93,14 @@ VARIANTS = {"apostrophe", "proxy with tilde", "proxy with equals sign", "Match f
     "name",
     [pytest.param(name, marks=pytest.mark.long("test-slow")) if name in VARIANTS else name for name in CONFIGURATIONS],
 )
+@pytest.mark.system
 async def test_configurations_that_work_with_openssh_connect(server: Sshd, tmp_path: Path, name: str) -> None:
     target = configure(server, tmp_path, CONFIGURATIONS[name])
     await assert_both_log_in(target)
     assert await login.fetch_host_key(target) == server.host_key
 
 
+@pytest.mark.system
 async def test_the_named_key_is_offered_before_those_of_the_agent(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,6 +120,7 @@ async def test_the_named_key_is_offered_before_those_of_the_agent(
             process.kill()
 
 
+@pytest.mark.system
 async def test_a_changed_or_revoked_key_in_the_configured_file_is_refused(server: Sshd, tmp_path: Path) -> None:
     target = configure(server, tmp_path, DIRECT)
     other = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
@@ -130,6 +133,7 @@ async def test_a_changed_or_revoked_key_in_the_configured_file_is_refused(server
             await log_in(replace(target, host_key=pinned))
 
 
+@pytest.mark.system
 async def test_without_openssh_a_plain_configuration_works(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,6 +141,7 @@ async def test_without_openssh_a_plain_configuration_works(
     await assert_logs_in(configure(server, tmp_path, DIRECT))
 
 
+@pytest.mark.system
 async def test_a_cancellation_at_the_end_of_a_login_is_not_lost_with_a_configured_timeout(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,6 +165,7 @@ async def test_a_cancellation_at_the_end_of_a_login_is_not_lost_with_a_configure
         await task
 
 
+@pytest.mark.system
 async def test_a_gateway_uses_the_configuration_with_its_own_key(server: Sshd, tmp_path: Path) -> None:
     target = configure(server, tmp_path, CONFIGURATIONS["proxy with tilde"].replace("{key}", "{home}/absent"))
     await assert_logs_in(replace(target, key_file=server.key_file, unattended=True))
@@ -169,6 +175,7 @@ async def test_a_gateway_uses_the_configuration_with_its_own_key(server: Sshd, t
 
 
 @pytest.mark.parametrize("field", [{"address": "box;true"}, {"address": "-v"}, {"user": "$(true)"}, {"user": "a b"}])
+@pytest.mark.system
 async def test_names_with_shell_syntax_are_refused(server: Sshd, tmp_path: Path, field: dict[str, str]) -> None:
     target = configure(server, tmp_path, "ProxyCommand false %h %r\n")
     with pytest.raises(HostUnreachable, match=re.escape(repr(*field.values()))):

@@ -18,6 +18,8 @@ from tests.support.gpu_cards import CARDS, H100, L4, RTX_4090, T4, Card
 from tests.support.simulated_cuda import simulate_cuda_machine
 from tests.support.simulated_cuda.runner import CudaCallError, CudaRunner
 
+pytestmark = pytest.mark.system
+
 LONG = pytest.mark.long("test-gpu")
 #: The line games differ in the layers of their network. So do OpenSpiel's games with and without a board.
 GAMES = [

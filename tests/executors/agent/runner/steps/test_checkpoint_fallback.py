@@ -3,27 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Awaitable
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from executors.agent.runner.steps import checkpoints
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.checkpoints import CheckpointRecord
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from tests.executors.agent.runner.steps.test_checkpoint_replication import events
-from tests.executors.agents import OPTIONS, build_python_template, run_agent_node
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.executors.agents import build_python_template, run_agent_node
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
-LEVEL_5 = dataclasses.replace(OPTIONS, feature_level=5)
 #: Saves in place. The first job saves `good` and is killed, and the second is killed in the middle of a save.
 TORN_SAVE = """
 import json, os, sys
@@ -42,18 +39,9 @@ GOOD_THEN_TORN = {"w.1": b"good", "w.2": b"go"}
 WRITES_OPTIONS = 'open("checkpoint/options.json", "w").write(job)'
 
 
-def enable_fallback(cluster: MemoryCluster) -> None:
-    cluster.apply_commands(RaiseFeatureLevel(5))
-    cluster.change_setting("timing", replace(QUICK, backoff_ms=1))
-
-
 async def run_until_finished(cluster: MemoryCluster, node: str) -> None:
-    def is_ready() -> bool:
-        enable_fallback(cluster)  # Moves the clock.
-        return cluster.work("w").ready_at_ms <= cluster.state.now_ms
-
     while cluster.work("w").status is WorkStatus.PENDING:
-        await wait_until_async(is_ready)
+        cluster.skip_backoff("w")
         cluster.place_work("w", node)
         await wait_until_async(lambda: cluster.work("w").status not in (WorkStatus.CLAIMED, WorkStatus.RUNNING))
 
@@ -75,9 +63,8 @@ async def run_until_finished(cluster: MemoryCluster, node: str) -> None:
 async def test_an_item_with_one_attempt_survives_a_torn_checkpoint(
     tmp_path: Path, saves: dict[str, bytes], at_start: str, restart: Restart | None, metrics: dict[str, str]
 ) -> None:
-    async with run_agent_node(tmp_path, options=LEVEL_5) as worker:
+    async with run_agent_node(tmp_path) as worker:
         cluster = worker.cluster
-        enable_fallback(cluster)
         code = TORN_SAVE.format(saves=saves, at_start=at_start)
         cluster.change_setting("template/t", build_python_template(code, restart=restart))
         cluster.apply_commands(AddWork("w", "task", "", template="t", max_attempts=1))
@@ -99,7 +86,7 @@ def build_runner(records: tuple[str, ...], chosen: str, *, is_restart: bool = Fa
     runner.assignment.work.checkpoints = tuple(CheckpointRecord(digest, "w.1") for digest in records)
     runner.assignment.checkpoint = SimpleNamespace(digest=chosen) if chosen else None
     runner.resources = Mock(driver=AsyncMock(), run_in_disk_pool=asyncio.to_thread)
-    runner.resources.replica.feature_level = 5
+    runner.resources.replica.feature_level = SUPPORTED_FEATURE_LEVEL
     runner.stop_requests.await_interruptible_step = await_step
     return runner
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import dataclasses
+from collections.abc import Sequence
 from pathlib import Path
 
 import httpx
@@ -11,19 +10,23 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.runner.steps import checkpoint_replication
+from executors.drivers.local import LocalDriver
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
+from statemachine.commands import decode_command, encode_command
+from statemachine.commands.checkpoints import SaveCheckpoint2
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import CHECKPOINT_REPLICATION, SUPPORTED_FEATURE_LEVEL
+from statemachine.replica import CommittedProposal
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
-from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
-from tests.executors.agents import OPTIONS, WAIT, AgentNode, run_agent_node
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.executors.agent.runner.steps.test_checkpoints import two_nodes
+from tests.executors.agents import WAIT, AgentNode, run_agent_node
+from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
-NEWEST = dataclasses.replace(OPTIONS, feature_level=4)
 OFTEN = replace(QUICK, checkpoint_ms=20)
 #: Reports the checkpoint that it finds. Without a checkpoint it waits, and the test saves one on its behalf.
 RESUMES = f"""
@@ -36,7 +39,6 @@ if os.path.exists("checkpoint/step"):
 
 
 def enable(cluster: MemoryCluster) -> None:
-    cluster.apply_commands(RaiseFeatureLevel(4))
     cluster.change_setting("timing", OFTEN)
 
 
@@ -53,59 +55,60 @@ async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
     before = kept(cluster)[:1]
     (directory.parent / "draft").write_text(step)
     (directory.parent / "draft").replace(directory / "step")
-    await wait_until_async(lambda: kept(cluster)[:1] != before)
+    await cluster.advance_until(lambda: kept(cluster)[:1] != before)
     return kept(cluster)[0]
 
 
-def record_snapshots(worker: AgentNode) -> list[CheckpointSnapshot]:
-    driver, snapshots = worker.agent.resources.driver, []
-    original = driver.snapshot_checkpoint
+@pytest.fixture
+def snapshots(monkeypatch: pytest.MonkeyPatch) -> list[CheckpointSnapshot]:
+    """The snapshots that the test's agents have taken."""
+    snapshots = []
+    original = LocalDriver.snapshot_checkpoint
 
     async def recorded(*arguments: object) -> CheckpointSnapshot:
         snapshots.append(await original(*arguments))
         return snapshots[-1]
 
-    driver.snapshot_checkpoint = recorded
+    monkeypatch.setattr(LocalDriver, "snapshot_checkpoint", recorded)
     return snapshots
 
 
-async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, options=NEWEST) as worker:
+async def test_each_save_is_registered_once_also_by_a_restarted_agent(
+    tmp_path: Path, snapshots: list[CheckpointSnapshot]
+) -> None:
+    async with run_agent_node(tmp_path) as worker:
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
         await worker.start_program(WAIT)
         first = await save(cluster, directory, "1")
-        snapshots = record_snapshots(worker)
-        await wait_until_async(lambda: len(snapshots) >= 3)
-        assert sum(isinstance(command, SaveCheckpoint) for command in cluster.commands) == 1
+        snapshots.clear()
+        await cluster.advance_until(lambda: len(snapshots) >= 3)
+        assert sum(isinstance(command, SaveCheckpoint2) for command in cluster.commands) == 1
         await worker.crash()
         await worker.restart_agent()
-        snapshots = record_snapshots(worker)
-        await wait_until_async(lambda: len(snapshots) >= 2)
+        snapshots.clear()
+        await cluster.advance_until(lambda: len(snapshots) >= 2)
         assert kept(cluster) == [first]
         second, third = await save(cluster, directory, "2"), await save(cluster, directory, "3")
         assert kept(cluster) == [third, second]
         assert len(cluster.jobs_of("w")) == 1
 
 
-@pytest.mark.parametrize(("level", "interval_ms"), [(3, QUICK.checkpoint_ms), (4, 0)])
+@pytest.mark.parametrize(
+    ("level", "interval_ms"), [(CHECKPOINT_REPLICATION - 1, QUICK.checkpoint_ms), (SUPPORTED_FEATURE_LEVEL, 0)]
+)
 async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
-    tmp_path: Path, level: int, interval_ms: int
+    tmp_path: Path, snapshots: list[CheckpointSnapshot], level: int, interval_ms: int
 ) -> None:
-    async with run_agent_node(tmp_path, options=NEWEST) as worker:
-        worker.cluster.apply_commands(RaiseFeatureLevel(level))
-        worker.cluster.change_setting("timing", replace(QUICK, checkpoint_ms=interval_ms))
-        snapshots = record_snapshots(worker)
+    overdue_ms = 2 * QUICK.checkpoint_ms
+    timing = replace(PATIENT, checkpoint_ms=interval_ms)
+    async with run_agent_node(tmp_path, timing, level) as worker:
         await worker.start_program(WAIT)
-        (runner,) = worker.agent.runners.values()
-        replicator = checkpoint_replication.CheckpointReplicator(runner)
-        runner.started_at_s, started_at_s = -1e6, runner.started_at_s  # long overdue
-        task = asyncio.create_task(replicator.run())
-        await asyncio.sleep(0)
-        runner.started_at_s, beats = started_at_s, len(worker.cluster.beats)
-        await wait_until_async(lambda: len(worker.cluster.beats) > beats + 3)
-        task.cancel()
+        worker.cluster.advance_clock(overdue_ms / 1000)
+        beats = len(worker.cluster.beats)
+        await worker.cluster.advance_until(lambda: len(worker.cluster.beats) > beats + 5)
         assert not snapshots
+        worker.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         enable(worker.cluster)
         await save(worker.cluster, tmp_path / "checkpoints/w", "1")
 
@@ -136,11 +139,11 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
             assert not cluster.state.artifacts
         assert [event["job"] for event in events(cluster, "CheckpointLost")] == [job.job] * (damage != "none")
 
-    await two_nodes(tmp_path, scenario, options=NEWEST)
+    await two_nodes(tmp_path, scenario)
 
 
 async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_checkpoint(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, options=NEWEST) as worker:
+    async with run_agent_node(tmp_path) as worker:
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
         job = await worker.start_program(RESUMES)
@@ -148,7 +151,8 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
         (tmp_path / "draft").write_bytes(b"PK\x03\x04 and no end")
         (tmp_path / "draft").replace(directory / "step")
         cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
-        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
+        cluster.skip_backoff("w")
         assert kept(cluster) == [digest]
         assert events(cluster, "CheckpointNotSaved")
         cluster.place_work("w", "n1")
@@ -156,12 +160,13 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
         assert cluster.work("w").metrics == {"step": "1"}
 
 
-async def test_a_checkpoint_that_stays_half_written_is_reported_once(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, options=NEWEST) as worker:
+async def test_a_checkpoint_that_stays_half_written_is_reported_once(
+    tmp_path: Path, snapshots: list[CheckpointSnapshot]
+) -> None:
+    async with run_agent_node(tmp_path) as worker:
         enable(worker.cluster)
-        snapshots = record_snapshots(worker)
         await worker.start_program(f"file = open('checkpoint/net', 'w')\n{WAIT}")
-        await wait_until_async(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
+        await worker.cluster.advance_until(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
         assert len(events(worker.cluster, "CheckpointNotSaved")) == 1
         assert not kept(worker.cluster)
 
@@ -175,20 +180,27 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
 
     async with (
         httpx.AsyncClient(transport=httpx.MockTransport(refuse)) as http,
-        run_agent_node(tmp_path, http=http, options=NEWEST) as worker,
+        run_agent_node(tmp_path, http=http) as worker,
     ):
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
-        cluster.apply_commands(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
-        await worker.start_program(WAIT)
+        cluster.apply_commands(
+            JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+        )
+        job = await worker.start_program(WAIT)
         digest = await save(cluster, directory, "1")
-        await wait_until_async(lambda: events(cluster, "CheckpointNotSaved"))
+        await cluster.advance_until(lambda: events(cluster, "CheckpointNotSaved"))
         assert requested.count(digest) >= checkpoint_replication.FAILURES_BEFORE_REPORT
         (runner,) = worker.agent.runners.values()
-        current = runner.job
-        # The runner's reports now carry the wrong fencing token.
-        runner.job = replace(current, fence=current.fence + 1)
+        propose = cluster.propose
+
+        async def propose_with_stale_fence(commands: Sequence[bytes]) -> CommittedProposal:
+            match [decode_command(command) for command in commands]:
+                case [SaveCheckpoint2() as registration]:
+                    commands = [encode_command(replace(registration, fence=job.fence - 1))]
+            return await propose(commands)
+
+        cluster.propose = propose_with_stale_fence
         (directory / "step").write_text("2")
-        await wait_until_async(lambda: runner.stop_requests.disowned)
-        runner.job = current
+        await cluster.advance_until(lambda: runner.stop_requests.disowned)
         assert (kept(cluster), set(requested)) == ([digest], {digest})

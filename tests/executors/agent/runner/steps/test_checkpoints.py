@@ -17,15 +17,14 @@ from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.job_dir import CheckpointDirectory
 from executors.storage.store import BlobStore
 from statemachine.commands import decode_command
-from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.jobs import SaveCheckpoint, StopJob
+from statemachine.commands.checkpoints import SaveCheckpoint2
+from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
-from statemachine.settings import codec as settings_codec
 from tests.executors.agents import AgentNode, build_python_template, run_agent_node, run_async_test
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
 #: Continues counting from its checkpoint, and saves a checkpoint when asked to stop.
@@ -127,11 +126,6 @@ async def two_nodes(
             await other.agent.stop(stop_jobs=True)
 
 
-def ready(cluster: MemoryCluster) -> bool:
-    cluster.apply(ChangeSetting("timing", settings_codec.encode(QUICK)))  # moves the clock
-    return cluster.work("w").ready_at_ms <= cluster.state.now_ms
-
-
 def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
         cluster.change_setting("template/t", build_python_template(COUNTS))
@@ -142,7 +136,7 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
             cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
             await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
-            await wait_until_async(lambda: ready(cluster))
+            cluster.skip_backoff("w")
         # The first node's local checkpoint is older than the one that the second node saved.
         cluster.place_work("w", "n1")
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
@@ -159,7 +153,8 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
         job = cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
         cluster.apply_commands(DrainPeer("n1", True, "a test", deadline_ms=1))
-        await wait_until_async(lambda: ready(cluster) and cluster.work("w").status is WorkStatus.PENDING)
+        cluster.advance_clock(1)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (file,) = [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
         assert (file.job, file.holders) == (job.job, ("n1",))
 
@@ -177,7 +172,7 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (digest,) = cluster.state.artifacts
         one.agent.resources.store.blobs.path_for_digest(digest).unlink()
-        await wait_until_async(lambda: ready(cluster))
+        cluster.skip_backoff("w")
         job = cluster.place_work("w", "n2")
         await other.wait_for_output(job.job, "up")
 
@@ -198,12 +193,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
         one.cluster.add_work("w", "t")
         first = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
-
-        def ready() -> bool:
-            one.cluster.apply(ChangeSetting("timing", settings_codec.encode(QUICK)))  # moves the clock
-            return one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms
-
-        await wait_until_async(ready)
+        one.cluster.skip_backoff("w")
         one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"found": "half"}
@@ -214,17 +204,17 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
 async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         blobs, propose = one.agent.resources.store.blobs, one.cluster.propose
-        swept: list[str] = []
+        swept: dict[str, list[str]] = {}
 
         async def late(commands: Sequence[bytes]) -> CommittedProposal:
             for command in map(decode_command, commands):
-                if isinstance(command, SaveCheckpoint):
-                    swept.extend(blobs.collect_garbage([command.digest], 0.0))
+                if isinstance(command, SaveCheckpoint2):
+                    swept[command.digest] = list(blobs.collect_garbage([command.digest], 0.0))
             return await propose(commands)
 
         one.cluster.propose = late
         job = one.assign_job(build_python_template("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         (digest,) = one.cluster.state.artifacts
-        assert not swept
+        assert swept == {digest: []}
         assert blobs.path(digest) is not None

@@ -14,10 +14,8 @@ import pytest
 
 from executors.agent.options import AgentOptions
 from executors.agent.runner.steps import gang as gang_steps
-from executors.agent.runner.steps.step import JobContext
 from executors.machine.gang_network import find_interface_address
 from executors.storage.store import BlobStore
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import CancelWork
 from statemachine.settings.templates import Restart, Template
@@ -28,7 +26,7 @@ from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 LOOPBACK = next(name for name in psutil.net_if_addrs() if find_interface_address(name) == "127.0.0.1")
-MEMBER: AgentOptions = replace(OPTIONS, feature_level=4, gang_network="test", gang_interface=LOOPBACK)
+MEMBER: AgentOptions = replace(OPTIONS, gang_network="test", gang_interface=LOOPBACK)
 #: Rank 1 sends its environment to rank 0, which reports it as the result.
 MEETS = """
 import json, os, socket, time
@@ -63,7 +61,6 @@ sys.exit(1)
 async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCluster, AgentNode, AgentNode]]:
     """Start two agents on one gang network and queue the item `w`. They share a store, so they transfer no files."""
     cluster, blobs = MemoryCluster(), BlobStore(folder / "artifacts")
-    cluster.apply_commands(RaiseFeatureLevel(4))
     cluster.change_setting("timing", QUICK)
     cluster.change_setting("template/t", template)
     cluster.add_work("w", "t", needs=Needs(nodes=2))
@@ -106,27 +103,21 @@ def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path
     run_async_test(test)
 
 
-@pytest.mark.parametrize(("delay_s", "blamed_node"), [(60, "b"), (0, "a")])
+@pytest.mark.parametrize(("other_member_fails", "blamed_node"), [(True, "b"), (False, "a")])
 async def test_a_connection_error_is_the_cause_only_if_no_other_member_fails(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, delay_s: float, blamed_node: str
+    tmp_path: Path, other_member_fails: bool, blamed_node: str
 ) -> None:
-    monkeypatch.setattr(gang_steps, "PEER_ERROR_DELAY_S", delay_s)
     script = (
         "if [ {rank} = 0 ]; then echo 'RuntimeError: Connection closed by peer' >&2; exit 1; fi\n"
         f"until [ -e {tmp_path}/fail ]; do sleep 0.02; done; exit 3"
     )
-    is_waiting, wait_until_gang_stops = asyncio.Event(), gang_steps._wait_until_gang_stops
-
-    async def wait_and_notify(runner: JobContext) -> None:
-        is_waiting.set()
-        await wait_until_gang_stops(runner)
-
-    monkeypatch.setattr(gang_steps, "_wait_until_gang_stops", wait_and_notify)
     async with pair(tmp_path, Template(("sh", "-c", script))) as (cluster, _, _):
         place(cluster, "a", "b")
-        if delay_s:
-            await wait_until_async(is_waiting.is_set)
+        await wait_until_async(lambda: cluster.clock.has_timer(gang_steps.PEER_ERROR_DELAY_S))
+        if other_member_fails:
             (tmp_path / "fail").touch()
+        else:
+            cluster.advance_clock(gang_steps.PEER_ERROR_DELAY_S)
         await wait_until_async(lambda: cluster.work("w").failed_on)
         assert cluster.work("w").failed_on == (blamed_node,)
 
@@ -158,7 +149,7 @@ def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -
             (second.folder("w.1.r1") / "fail").touch()
             await wait_until_async(lambda: cluster.work("w").status == "pending")
             assert (cluster.work("w").attempts, cluster.work("w").failed_on) == (1, ("b",))
-            await wait_until_async(lambda: cluster.state.now_ms >= cluster.work("w").ready_at_ms)
+            cluster.skip_backoff("w")
             place(cluster, "b", "a")
             await wait_until_async(lambda: cluster.work("w").status == "completed")
             assert cluster.work("w").metrics["files"] == "of-rank-0"

@@ -35,13 +35,13 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             one.cluster.add_work("other", "t", work_type="task")
             job = one.cluster.place_work("w", "n1")
             one.cluster.place_work("other", "n1")
-            await wait_until_async(lambda: steps() == [1])
+            await one.cluster.advance_until(lambda: steps() == [1])
             await one.crash()
             (tmp_path / "2").touch()
             await one.wait_for_output(job.job, "step 2")
             await one.restart_agent()
-            await wait_until_async(lambda: steps() == [1, 2])
-            monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 600.0)
+            await one.cluster.advance_until(lambda: steps() == [1, 2])
+            # The clock stands still, so only the end of the job can record the last step.
             (tmp_path / "3").touch()
             await wait_until_async(lambda: steps() == [1, 2, 3])
             assert [path.name for path in (tmp_path / "n" / "losses" / "other").iterdir()] == ["w"]

@@ -5,13 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from executors.agent.runner.steps import recurring_errors
 from statemachine.schema.jobs import Actual
 from statemachine.settings.templates import Template
 from tests.executors.agents import run_agent_node
-from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
 
@@ -26,12 +24,12 @@ async def test_recurring_error_consumes_an_attempt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: str, final_class: str
 ) -> None:
     monkeypatch.setattr(recurring_errors, "FREE_FAILURES", 1)
-    async with run_agent_node(tmp_path, replace(QUICK, backoff_ms=1)) as node:
+    async with run_agent_node(tmp_path) as node:
         cluster = node.cluster
         node.assign_job(Template(("sh", "-c", f"echo '{error}' >&2; exit 1")))
         await wait_until_async(lambda: cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert (cluster.work("w").error_class, cluster.work("w").attempts) == ("infrastructure", 0)
-        await wait_until_async(lambda: cluster.work("w").ready_at_ms <= cluster.state.now_ms)
+        cluster.skip_backoff("w")
         cluster.place_work("w", "n1")
         await wait_until_async(lambda: cluster.state.jobs["w.2"].actual is Actual.FAILED)
         assert (cluster.work("w").error_class, cluster.work("w").attempts) == (final_class, 1)

@@ -16,13 +16,13 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, RestartJob, StopJob
-from statemachine.commands.peers import DrainGpu, DrainPeer
+from statemachine.commands.peers import DrainGpu, DrainPeer, JoinPeer
 from statemachine.commands.work import CancelWork
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from statemachine.types import Needs
-from tests.executors.agents import WAIT, AgentNode, build_python_template, run_agent_node
+from tests.executors.agents import OPTIONS, WAIT, AgentNode, build_python_template, run_agent_node
 from tests.executors.flaky_programs import (
     FLAKY,
     LATER,
@@ -98,7 +98,7 @@ async def test_deterministic_failure_is_reported_without_a_restart(
 ) -> None:
     async with run_agent_node(tmp_path) as one:
         one.cluster.change_setting("template/t", build_python_template(code, restart=restart, exit_codes=codes or {}))
-        one.cluster.add_work("w", "t")
+        one.cluster.add_work("w", "t", work_type="selfplay")
         job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == error_class
@@ -133,7 +133,7 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
         await wait_until_async(lambda: is_waiting_for_restart(one))
         await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         passes = one.agent.status().index
-        await wait_until_async(lambda: one.agent.status().index > passes + 2)
+        await one.cluster.advance_until(lambda: one.agent.status().index > passes + 2)
         assert len(list_start_dirs(tmp_path)) == 1
         gpus.used = 100 << 20
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
@@ -153,6 +153,8 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
 
 def fail_others(one: AgentNode, job: Job) -> None:
     """Fail enough jobs on the node that it is put on hold."""
+    # At most half of the similar nodes are put on hold.
+    one.cluster.apply_commands(JoinPeer("n2", 1, "boot", "worker", "http://n2:1", one.cluster.state.peers["n1"].facts))
     one.cluster.apply_commands(ChangeSetting("limits", '{"failures_before_hold":1}'))
     one.cluster.add_work("other", "t")
     other = one.cluster.place_work("other", "n1")
@@ -188,7 +190,7 @@ async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path
         assert len(list_start_dirs(tmp_path)) == 1
         await wait_until_async(lambda: not one.agent.runners)
         saved = [a.kind for a in one.cluster.state.artifacts.values()]
-        assert saved == ([] if one.cluster.work("w").status is WorkStatus.CANCELLED else ["checkpoint"])
+        assert saved == ["checkpoint"]
 
 
 async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) -> None:
@@ -206,14 +208,15 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
         job = assign_flaky_job(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: is_waiting_for_restart(one))
         one.cluster.is_disconnected = True
-        await wait_until_async(lambda: one.cluster.refused_heartbeats)
+        await one.cluster.advance_until(lambda: one.cluster.refused_heartbeats)
         assert one.agent.status().waiting == 1
-        one.agent.runtime.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
+        one.cluster.advance_clock(job.lease_ms / 1000 - OPTIONS.margin_s)
         await wait_until_async(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
         one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert one.cluster.state.jobs["w.1"].error_class == "cuda"
+        assert "lease" in one.cluster.state.jobs["w.1"].error
         assert len(list_start_dirs(tmp_path)) == 1
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,15 +14,13 @@ from msgspec.structs import replace
 from executors.agent.runner.steps import start_lease
 from executors.agent.runner.steps.step import JobStartError, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import RenewJobs, ReportJob, StopJob
-from statemachine.commands.peers import RecordHeartbeats
 from statemachine.errors import Code, Rejected
 from statemachine.queries import node_job_assignments
 from statemachine.settings import Timing
-from statemachine.types import Beat
 from tests.executors.agents import UNTIL_GO, run_agent_node
 from tests.support import state_machine
+from tests.support.manual_clock import ManualClock
 from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
@@ -31,7 +30,6 @@ WINDOW_MS, LEASE_MS = 100_000, 900_000
 def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
     """Return a cluster and the part of a runner that the lease steps use, for a job with a start lease."""
     cluster = state_machine.given(
-        RaiseFeatureLevel(5),
         state_machine.change_setting("timing", Timing(start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})),
         state_machine.join_node("a"),
         state_machine.add_work("w"),
@@ -48,7 +46,7 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
         stop_requests.interrupt_current_step()
 
     transfers = SimpleNamespace(fetched_bytes=0, active_downloads={"file": SimpleNamespace(received_bytes=0)})
-    job, resources = assignment.job, SimpleNamespace(store=SimpleNamespace(transfers=transfers))
+    job, resources = assignment.job, SimpleNamespace(store=SimpleNamespace(transfers=transfers), clock=ManualClock())
     fields = {
         "assignment": assignment,
         "resources": resources,
@@ -62,10 +60,6 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
 async def test_the_process_starts_with_the_full_lease_and_grace_period(tmp_path: Path) -> None:
     timing = replace(QUICK, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
     async with run_agent_node(tmp_path, timing) as one:
-        facts = replace(one.cluster.state.peers["n1"].facts, feature_level=5)
-        one.cluster.apply_commands(
-            RecordHeartbeats((Beat("n1", one.agent.heartbeat.incarnation, facts),)), RaiseFeatureLevel(5)
-        )
         job = await one.start_program(UNTIL_GO, grace_ms=2 * WINDOW_MS)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual == "running")
         runner = one.agent.runners[job.job, job.fence]
@@ -100,20 +94,17 @@ async def test_a_refused_renewal_fails_the_start() -> None:
 
 @pytest.mark.parametrize(("stalls_after_ms", "lease_ms"), [(WINDOW_MS // 2, WINDOW_MS), (WINDOW_MS, LEASE_MS)])
 async def test_a_slow_download_extends_the_lease_and_a_stalled_one_does_not(
-    monkeypatch: pytest.MonkeyPatch, stalls_after_ms: int, lease_ms: int
+    stalls_after_ms: int, lease_ms: int
 ) -> None:
     cluster, runner = preparing_runner()
-    download, tasks = runner.resources.store.transfers.active_downloads["file"], []
-
-    async def receive_one_byte_per_ms(duration_s: float) -> None:
-        download.received_bytes = min(download.received_bytes + round(1000 * duration_s), stalls_after_ms)
-
-    def create_task(coroutine: Any, name: str) -> asyncio.Task[None]:
-        tasks.append(asyncio.create_task(coroutine, name=name))
-        return tasks[-1]
-
-    virtual_time = SimpleNamespace(sleep=receive_one_byte_per_ms, create_task=create_task, gather=asyncio.gather)
-    monkeypatch.setattr(start_lease, "asyncio", virtual_time)
+    download = runner.resources.store.transfers.active_downloads["file"]
+    clock = runner.resources.clock
+    other_tasks = asyncio.all_tasks()
     async with start_lease.extend_lease_during_downloads(runner):
-        await asyncio.gather(*tasks)
+        (observer,) = asyncio.all_tasks() - other_tasks
+        for step_ms in (WINDOW_MS // 2, WINDOW_MS // 4):
+            await wait_until_async(partial(clock.has_timer, step_ms / 1000))
+            download.received_bytes = min(download.received_bytes + step_ms, stalls_after_ms)  # One byte per ms.
+            clock.advance(step_ms / 1000)
+        await observer
     assert (cluster.job("w").lease_ms, runner.job.lease_ms) == (lease_ms, lease_ms)
