@@ -27,7 +27,9 @@ import msgspec
 
 from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Result
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.storage_nodes import EAGER, StorageNode, StorageSite, run_storage_maintenance
@@ -71,6 +73,8 @@ class Scene:
         self.site = StorageSite(root, "http://site", http, pool)
         self.site.cluster = MemoryCluster()
         self.site.cluster.machine = PersistentStateMachine(root / "log", reach)
+        if self.fresh:
+            self.site.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         self.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 3600000, "scrub_ms": 3600000}')
         options = replace(EAGER, blob_min_age_s=0.0)
         self.a, self.b = self.site.node("a", options=options), self.site.node("b", options=options)
