@@ -7,7 +7,7 @@ JOBS ?= 2
 SCENARIO ?=
 SECONDS ?= 15
 SEED ?= 1
-FROM ?= 8e63233
+FROM ?=
 EXAMPLES ?= 100
 REPEAT ?= 20
 LOAD ?= 2
@@ -19,23 +19,24 @@ IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/worklo
 ISOLATED := $(BIN)/python -m tests.support.isolation
 WORKERS = $(if $(filter-out 1,$(JOBS)),-n $(JOBS) --dist loadfile)
 LONG_PYTEST := $(BIN)/python -m pytest -q --durations 20 --durations-min 5
-# Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
-LONG_TESTS = $(if $(ARGS),,$(LONG_PYTEST) $(WORKERS) --long $@)
+# Runs the tests marked long(TARGET), which make test leaves out. In a target that also runs a program, ARGS is for
+# that program, and the tests are left out.
+LONG_TESTS = $(LONG_PYTEST) $(WORKERS) --long $@ $(ARGS)
 
 ##@ Simulations in virtual time
 
 simulate-raft: $(STAMP) ## simulate consensus and replication under faults, and without each pysyncobj workaround (SEEDS=1000 FIRST_SEED=0 JOBS=2)
 	$(BIN)/python -m tests.simulation.raft --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(if $(ARGS),,$(BIN)/python -m tests.simulation.raft --proof)
-	$(LONG_TESTS)
+	$(if $(ARGS),,$(LONG_TESTS))
 
 simulate-cluster: $(STAMP) ## simulate all features together under faults (SEEDS=100 FIRST_SEED=0 JOBS=2 ARGS="--hours 12")
 	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
-	$(LONG_TESTS)
+	$(if $(ARGS),,$(LONG_TESTS))
 
 simulate-scheduling: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
 	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
-	$(LONG_TESTS)
+	$(if $(ARGS),,$(LONG_TESTS))
 
 simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 8 minutes
 	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
@@ -45,7 +46,7 @@ simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequentia
 test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers through kills, full disks, slow links and NAT (SEED=1 ARGS="--jobs 500")
 	$(ISOLATED) tests.system.chaos --seed $(SEED) $(ARGS)
 	$(if $(ARGS),,$(ISOLATED) tests.system.chaos.training --seed $(SEED))
-	$(LONG_TESTS)
+	$(if $(ARGS),,$(LONG_TESTS))
 
 test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
 	$(ISOLATED) tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
@@ -61,10 +62,9 @@ test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop a
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
 	$(LONG_TESTS)
 
-test-upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
+test-upgrade: $(STAMP) ## upgrade and downgrade a loaded cluster of the previous release (FROM=9335fff ARGS="-k manual" for a release without fleet)
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
-	$(ISOLATED) tests.compat.upgrade $(FROM)
-	$(LONG_TESTS)
+	RINGRIFT_TEST_UPGRADE_FROM=$(FROM) $(LONG_TESTS)
 
 ##@ Longer versions of the test suite
 
@@ -108,7 +108,7 @@ test-katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs
 	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(ISOLATED) tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
 
 test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; needs Debian's gnugo and grhino, and takes up to an hour (ARGS="othello --minutes 5" learns one)
-	$(LONG_TESTS)
+	$(if $(ARGS),,$(LONG_TESTS))
 	$(ISOLATED) tests.bench.openspiel $(ARGS)
 	$(if $(ARGS),,$(ISOLATED) tests.bench.network_growth)
 

@@ -113,10 +113,10 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
 @pytest.mark.parametrize(
     "at",
     [
-        pytest.param(1, marks=pytest.mark.long("test-fuzz")),
+        pytest.param(1, marks=pytest.mark.long("test-slow")),
         2,
         777,
-        pytest.param(ENTRIES - 1, marks=pytest.mark.long("test-fuzz")),
+        pytest.param(ENTRIES - 1, marks=pytest.mark.long("test-slow")),
     ],
 )
 def test_the_place_of_the_snapshot_does_not_matter(runs, at):
@@ -140,7 +140,7 @@ def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
 @pytest.mark.parametrize(
     "level",
     [
-        *(pytest.param(level, marks=pytest.mark.long("test-fuzz")) for level in range(1, SUPPORTED_FEATURE_LEVEL)),
+        *(pytest.param(level, marks=pytest.mark.long("test-slow")) for level in range(1, SUPPORTED_FEATURE_LEVEL)),
         SUPPORTED_FEATURE_LEVEL,
     ],
 )

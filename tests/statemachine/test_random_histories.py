@@ -52,6 +52,7 @@ from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
 from tests.statemachine.invariants import check_indexes, check_rows, check_step
+from tests.support.selection import FUZZ_EXAMPLES
 from tests.support.state_machine import (
     StateMachineCluster,
     build_pair_result,
@@ -588,7 +589,8 @@ TestHistories.settings = settings(max_examples=20, stateful_step_count=50, suppr
 
 @pytest.mark.long("test-fuzz")
 def test_many_more_histories() -> None:
-    run_state_machine_as_test(Histories, settings=settings(TestHistories.settings, max_examples=200))
+    example_count = TestHistories.settings.max_examples + 2 * FUZZ_EXAMPLES
+    run_state_machine_as_test(Histories, settings=settings(TestHistories.settings, max_examples=example_count))
 
 
 @pytest.mark.long("test-fuzz")

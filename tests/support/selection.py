@@ -12,6 +12,8 @@ import pytest
 UNSUPPORTED = "unsupported here: "
 #: If this variable is set, every skip is a failure. The release check sets it.
 NO_SKIPS_VARIABLE = "RINGRIFT_TEST_NO_SKIPS"
+#: The number of examples for each case of `make test-fuzz`.
+FUZZ_EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 MARKERS = (
     "long(target): runs in `make TARGET` instead of `make test`",
     "system: runs in `make test-system` instead of `make test`, as the tests in tests/system do",

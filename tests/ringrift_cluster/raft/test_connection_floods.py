@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import os
 import resource
 import socket
 import ssl
@@ -25,11 +24,12 @@ from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work
 from tests.ringrift_cluster.raft.test_tls import Certified
 from tests.ringrift_cluster.raft.test_transport import run
+from tests.support.selection import FUZZ_EXAMPLES
 from tests.support.waiting import wait_until_async
 
 LONG = pytest.mark.long("test-fuzz")
 #: Ten thousand TLS handshakes take minutes, so a run with fewer than 50 examples has a smaller flood.
-HANDSHAKES = min(200 * int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100")), 10_000)
+HANDSHAKES = min(200 * FUZZ_EXAMPLES, 10_000)
 
 
 def connection(origin: str, *, greeted: bool = False) -> UnauthenticatedConnection:

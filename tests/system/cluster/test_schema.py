@@ -7,7 +7,6 @@ imported lazily, because every worker collects this module.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -20,6 +19,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from tests.support.endpoints import ENDPOINTS
 from tests.support.node_launchers import allow_connections_only_to, build_launcher
 from tests.support.node_processes import NodeProcess, TestCluster
+from tests.support.selection import FUZZ_EXAMPLES
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 if TYPE_CHECKING:
@@ -28,8 +28,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.cluster
 
-EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
-EXAMPLES_PER_MODE = max(EXAMPLES // 2, 1)
+EXAMPLES_PER_MODE = max(FUZZ_EXAMPLES // 2, 1)
 TOKEN = "the token of this test"
 WITH_TOKEN = {"authorization": f"Bearer {TOKEN}"}
 REQUEST_TIMEOUT_S = 30 * TIMEOUT_SCALE

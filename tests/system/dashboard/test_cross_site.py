@@ -100,7 +100,7 @@ def is_unchanged(node: NodeProcess) -> bool:
     )
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-fuzz"))])
+@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-dashboard"))])
 def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page: Page, node: NodeProcess) -> None:
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse("<title>free games</title>"))])
     with serve_app(site) as url:
@@ -110,7 +110,7 @@ def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page:
     assert is_unchanged(node)
 
 
-@pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("test-fuzz"))])
+@pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("test-dashboard"))])
 def test_dashboard_works_when_opened_from_a_link_on_another_site(host: str, page: Page, node: NodeProcess) -> None:
     address = node.url.replace("127.0.0.1", host)
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse(f"{NO_ICON}<a href='{address}'>the cluster</a>"))])
