@@ -14,8 +14,8 @@ CLOCK_READ = re.compile(
     r"\btime\.(time|monotonic|perf_counter|clock_gettime)(_ns)?\b|\.time\(\)|seconds_since_boot|datetime\.now"
     r"|^from time import"
 )
-#: This file compares the time with timestamps of an S3 server.
-REAL_TIME_FILES = {ROOT / "executors/agent/artifacts/object_store.py"}
+#: The object store compares the time with timestamps of an S3 server. A trial also runs without an agent.
+REAL_TIME_FILES = {ROOT / "executors/agent/artifacts/object_store.py", ROOT / "executors/agent/interactive/trial.py"}
 AGENT_HARNESS = re.compile(r"\b(run_agent_node|AgentNode|run_ssh_gateway)\b")
 AGENT_INTERNAL = re.compile(
     r"\.(agent|gateway)\.|^(?!self\.).*\._[a-z]|^(agent|runner|attempt|runtime|storage|driver)\."

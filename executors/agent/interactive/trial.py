@@ -20,7 +20,7 @@ from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
 from executors.process import control as process_control
-from executors.process import shim_client
+from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.results import collect
 from executors.results.missing_gpu import explain_missing_gpu
@@ -142,14 +142,15 @@ class Trial:
         SIGTERM, a grace period, then SIGKILL. `pipes` are the paths of the program's stdin and stdout. Raises
         TrialError if the shim cannot be started.
         """
-        clock = host.HostClock()  # A trial also runs without an agent, and shares its lease with a real shim.
         boot_id = host.boot_id()
         order = replace(self.rendered, grace_s=self._grace_s)
         if pipes is not None:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
-        start_s = clock.monotonic_s()
+        start_s = time.monotonic()
         try:
-            process = shim_client.start_shim(self.folder.path, order, clock.boot_s() + LEASE_S, boot_id, self._secrets)
+            process = shim_client.start_shim(
+                self.folder.path, order, shim.seconds_since_boot() + LEASE_S, boot_id, self._secrets
+            )
         except OSError as error:
             raise TrialError(f"cannot start the job's shim process: {error}") from error
         self._process = process
@@ -157,9 +158,9 @@ class Trial:
         reader = ProgressReader.create_for_template(self.folder.path, self._template)
         last_progress, stop_cause, stop_requested_s = None, "", 0.0
         while process_control.is_process_alive(process, boot_id):
-            now = clock.monotonic_s()
+            now = time.monotonic()
             if now - renewed_s >= RENEW_S:
-                shim_client.renew_lease(self.folder.path, clock.boot_s() + LEASE_S)
+                shim_client.renew_lease(self.folder.path, shim.seconds_since_boot() + LEASE_S)
                 renewed_s = now
             is_overdue = stop_after_s and now - start_s >= stop_after_s
             if not stop_cause and (interrupted() or is_overdue):
@@ -170,7 +171,7 @@ class Trial:
                 on_progress(new_progress)
             process_control.reap_child(process.pid)
             time.sleep(POLL_INTERVAL_S)  # Progress is written to files, so it must be polled.
-        ended_s = clock.monotonic_s()
+        ended_s = time.monotonic()
         last_progress = self.folder.read_new_progress(reader) or last_progress
         return self._build_trial_report(
             stop_cause, ended_s - start_s, last_progress, ended_s - stop_requested_s if stop_requested_s else 0.0
