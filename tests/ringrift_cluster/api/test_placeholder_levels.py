@@ -10,7 +10,7 @@ from ringrift_cluster.api.admission.work import validate_item_against_template
 from ringrift_cluster.projects.stage_layout import iter_unsupported_placeholder_warnings
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.support.state_machine import CONFIG, TEMPLATE, add_work, change_setting, define_game_config, digest_of, given
@@ -36,7 +36,8 @@ def test_a_new_placeholder_needs_a_value_or_its_feature_level(name: str) -> None
     assert not validate_item_against_template(cluster.state, add_work("w"))
 
 
-def test_a_code_version_plays_only_at_level_4() -> None:
+@pytest.mark.parametrize("raised_level", [AUTOMATIC_PLACEHOLDERS, SUPPORTED_FEATURE_LEVEL])
+def test_a_code_version_plays_from_level_4_on(raised_level: int) -> None:
     digest = digest_of("code")
     cluster = given(
         change_setting("project/engine", ProjectVersions((ProjectVersion(digest),), digest)),
@@ -46,5 +47,5 @@ def test_a_code_version_plays_only_at_level_4() -> None:
     )
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"])
-    cluster.apply_steps(RaiseFeatureLevel(AUTOMATIC_PLACEHOLDERS))
+    cluster.apply_steps(RaiseFeatureLevel(raised_level))
     assert PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"]) == [f"build:{digest[:12]}"]

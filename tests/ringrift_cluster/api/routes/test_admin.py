@@ -357,14 +357,15 @@ async def test_an_operator_promotes_a_candidate_and_says_why(client: httpx.Async
 
 
 @pytest.mark.parametrize("level", [PROMOTION_OF_REJECTED_MODELS - 1])
+@pytest.mark.parametrize("raised_level", [PROMOTION_OF_REJECTED_MODELS, SUPPORTED_FEATURE_LEVEL])
 async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
-    client: httpx.AsyncClient, replica: MemoryReplica
+    client: httpx.AsyncClient, replica: MemoryReplica, raised_level: int
 ) -> None:
     replica.commit_commands(ConcludeGauntlet("g-0", "abandoned", Evidence("gauntlet")))
     body = {"config": CONFIG, "model": DIGEST, "reason": "its test was broken"}
     refused = await client.post("/models/promote", json=body)
     assert (refused.status_code, "feature-level 2" in refused.json()["detail"]) == (409, True)
-    replica.commit_commands(RaiseFeatureLevel(PROMOTION_OF_REJECTED_MODELS))
+    replica.commit_commands(RaiseFeatureLevel(raised_level))
     assert (await client.post("/models/promote", json=body)).json()["result"]["model"] == DIGEST
 
 
