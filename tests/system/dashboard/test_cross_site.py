@@ -100,7 +100,9 @@ def is_unchanged(node: NodeProcess) -> bool:
     )
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-dashboard"))])
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-dashboard"))]
+)
 def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page: Page, node: NodeProcess) -> None:
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse("<title>free games</title>"))])
     with serve_app(site) as url:

@@ -11,10 +11,8 @@ from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, orders, replica, services  # noqa: F401
-from tests.ringrift_cluster.conftest import level  # noqa: F401 - a fixture
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.http_server import serve_app
-from tests.system.dashboard.conftest import browser, page  # noqa: F401 - fixtures
 from tests.system.dashboard.page import DIALOG, Page
 
 VIEWS = ("strength", "branches", "tests", "games", "nodes", "queue", "jobs")
@@ -47,14 +45,13 @@ Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBa
 
 
 @pytest.fixture
-def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:  # noqa: F811
+def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:
     with serve_app(create_app(services)) as address:
         yield address
         browser.get("about:blank")
 
 
-@pytest.mark.system
-def test_headings_and_dialogs(page: Page, url: str, snapshot: SnapshotAssertion) -> None:  # noqa: F811
+def test_headings_and_dialogs(page: Page, url: str, snapshot: SnapshotAssertion) -> None:
     lines = []
     for address in (*VIEWS, *DIALOGS):
         name = address.partition("/")[0]
@@ -70,8 +67,7 @@ def test_headings_and_dialogs(page: Page, url: str, snapshot: SnapshotAssertion)
     assert "\n".join(lines) == snapshot
 
 
-@pytest.mark.system
-def test_conclusions(page: Page, url: str, snapshot: SnapshotAssertion) -> None:  # noqa: F811
+def test_conclusions(page: Page, url: str, snapshot: SnapshotAssertion) -> None:
     page.open(f"{url}/health")  # any document can import the modules
     text = "\n".join(page.browser.execute_async_script(CONCLUSIONS)).replace(url.removeprefix("http://"), "HOST")
     assert re.sub(r"(\w{3},? \d+ \w+, )?\d\d:\d\d", "TIME", text) == snapshot
