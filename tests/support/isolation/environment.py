@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -24,6 +25,13 @@ USER_VARIABLES = (
 TEST_VARIABLES = ("RINGRIFT_TEST_", "RINGRIFT_FUZZ_")
 #: Tests that install packages get copies of these files, because a machine may reach only its own package index.
 PACKAGE_INDEX_FILES = (".config/pip/pip.conf", ".pip/pip.conf", ".config/uv/uv.toml", ".condarc", ".mambarc")
+#: OpenSSH ignores HOME, so `ssh -G` would lead the product to the known_hosts files of the real home directory.
+SSH_WRAPPER = r"""#!/bin/sh
+[ "$1" = -G ] || exec {ssh} "$@"
+options=$({ssh} "$@") || exit
+printf '%s\n' "$options" |
+    sed 's|^\(userknownhostsfile\) .*/\.ssh/known_hosts2$|\1 ~/.ssh/known_hosts ~/.ssh/known_hosts2|'
+"""
 
 
 @contextmanager
@@ -34,7 +42,9 @@ def isolate_environment() -> Iterator[Path]:
         _create_home(home)
         port_log = Path(directory, "refused-ports.log")
         port_log.touch()
-        with mock.patch.dict(os.environ, _build_variables(home, port_log), clear=True):
+        programs = Path(directory, "bin")
+        _wrap_ssh(programs)
+        with mock.patch.dict(os.environ, _build_variables(home, programs, port_log), clear=True):
             port_guard.install_port_guard()
             yield port_log
 
@@ -59,7 +69,15 @@ def _create_home(home: Path) -> None:
                 shutil.copyfile(original, home / name)
 
 
-def _build_variables(home: Path, port_log: Path) -> dict[str, str]:
+def _wrap_ssh(programs: Path) -> None:
+    programs.mkdir()
+    if ssh := shutil.which("ssh"):
+        wrapper = programs / "ssh"
+        wrapper.write_text(SSH_WRAPPER.format(ssh=shlex.quote(ssh)))
+        wrapper.chmod(0o755)
+
+
+def _build_variables(home: Path, programs: Path, port_log: Path) -> dict[str, str]:
     inherited = {
         name: value
         for name, value in os.environ.items()
@@ -73,6 +91,7 @@ def _build_variables(home: Path, port_log: Path) -> dict[str, str]:
         **inherited,
         port_guard.LOG_VARIABLE: str(port_log),
         "PYTHONPATH": os.pathsep.join(filter(None, python_path)),
+        "PATH": os.pathsep.join([str(programs), *os.get_exec_path()]),
         "HOME": str(home),
         # Tests share the home directory, so a cluster that one test saved there would become the default of the next.
         "RINGRIFT_HOME": os.devnull,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from executors.drivers.ssh.user_config import resolve_host_config
 from ringrift_cluster.client.defaults import DEFAULT_API
 from tests.support.isolation.environment import take_port_violations
 from tests.support.isolation.plugin import PORT_LOG
@@ -81,6 +83,16 @@ def test_a_run_leaves_the_user_alone(
     result.assert_outcomes(passed=3, errors=2)
     assert [path.name for path in tmp_path.iterdir()] == [".condarc"]
     assert not was_contacted(user_cluster)
+
+
+@pytest.mark.skipif(shutil.which("ssh") is None, reason="ssh is not installed")
+def test_known_hosts_are_not_read_from_the_real_home_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    known_hosts = tmp_path / ".ssh" / "known_hosts"
+    known_hosts.parent.mkdir()
+    known_hosts.touch()
+    host = resolve_host_config("127.0.0.1", 22, "", known_hosts.with_name("config"))
+    assert [path for path in host.known_hosts_files if path.parent.name == ".ssh"] == [known_hosts]
 
 
 @pytest.mark.parametrize("simulator", ["macos", "simulated_cuda"])
