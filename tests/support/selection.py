@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Generator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -16,14 +18,17 @@ NO_SKIPS_VARIABLE = "RINGRIFT_TEST_NO_SKIPS"
 FUZZ_EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 MARKERS = (
     "long(target): runs in `make TARGET` instead of `make test`",
-    "system: runs in `make test-system` instead of `make test`, as the tests in tests/system do",
+    "system: an expensive test that runs in `make test-system` instead of `make test`, as those in tests/system do",
     "smoke: a system test that also runs in `make test`",
 )
+SUITES = ("test", "test-system")
+#: A marker that takes all tests of a file out of `make test`.
+_FILE_MARKER = re.compile(r"^pytestmark = .*(\n .*)*mark\.(system|long)\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", metavar="TARGET", help="run only the tests marked long(TARGET); `all` runs every one")
-    parser.addoption("--suite", choices=("test", "test-system"), help="run only the tests of this make target")
+    parser.addoption("--suite", choices=SUITES, help="run only the tests of this make target")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -32,38 +37,69 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Save `make test` the import of system tests that it would deselect."""
-    is_system_file = collection_path.match("test_*.py") and _is_in_system_directory(collection_path, config)
-    if config.getoption("--suite") == "test" and is_system_file and b"mark.smoke" not in collection_path.read_bytes():
-        return True
-    return None
+    """Skip the files that have no test of the target, because importing all files takes each worker 20 seconds."""
+    target = config.getoption("--long") or config.getoption("--suite")
+    if target in (None, "all") or not collection_path.match("test_*.py"):
+        return None
+    return None if _may_have_tests_of(target, collection_path, config.rootpath) else True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     selected, deselected = [], []
     for item in items:
-        (selected if _is_selected(item) else deselected).append(item)
+        targets = _list_targets(item)
+        _require_visible_targets(item, targets)
+        (selected if _is_selected(targets, config) else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
 
 
-def _is_selected(item: pytest.Item) -> bool:
-    long_target = item.config.getoption("--long")
+def _list_targets(item: pytest.Item) -> tuple[str, ...]:
+    """Return the make targets that run a test."""
     if marker := item.get_closest_marker("long"):
-        return long_target in (marker.args[0], "all")
-    if long_target:
-        return False
-    is_system_test = bool(item.get_closest_marker("system")) or _is_in_system_directory(item.path, item.config)
-    match item.config.getoption("--suite"):
-        case "test":
-            return not is_system_test or bool(item.get_closest_marker("smoke"))
-        case "test-system":
-            return is_system_test
-    return True
+        return (marker.args[0],)
+    if not item.get_closest_marker("system") and not _is_in_system_directory(item.path, item.config.rootpath):
+        return ("test",)
+    return SUITES if item.get_closest_marker("smoke") else ("test-system",)
 
 
-def _is_in_system_directory(path: Path, config: pytest.Config) -> bool:
-    return str(path).startswith(f"{config.rootpath}/tests/system/")
+def _is_selected(targets: tuple[str, ...], config: pytest.Config) -> bool:
+    is_long = targets[0] not in SUITES
+    if long_target := config.getoption("--long"):
+        return is_long and long_target in (*targets, "all")
+    return not is_long and config.getoption("--suite") in (*targets, None)
+
+
+def _require_visible_targets(item: pytest.Item, targets: tuple[str, ...]) -> None:
+    """Refuse a test that its own target would not import, and that would therefore never run."""
+    for target in targets:
+        if not _may_have_tests_of(target, item.path, item.config.rootpath):
+            raise pytest.UsageError(
+                f"`make {target}` would not find {item.nodeid}; write its marker in that file or in a conftest.py"
+            )
+
+
+@cache
+def _may_have_tests_of(target: str, path: Path, root: Path) -> bool:
+    """Decide whether a target must import a file, from its text and that of the helpers in its directory and above."""
+    source = path.read_text()
+    is_system_file = _is_in_system_directory(path, root)
+    if target == "test":
+        return "mark.smoke" in source or not (is_system_file or _FILE_MARKER.search(source))
+    if target == "test-system" and is_system_file:
+        return True
+    marker = "mark.system" if target == "test-system" else f'mark.long("{target}")'
+    directories = [directory for directory in path.parents if directory.is_relative_to(root)]
+    return marker in source or any(marker in _read_helpers(directory) for directory in directories)
+
+
+@cache
+def _read_helpers(directory: Path) -> str:
+    return "".join(path.read_text() for path in directory.glob("*.py") if not path.match("test_*.py"))
+
+
+def _is_in_system_directory(path: Path, root: Path) -> bool:
+    return str(path).startswith(f"{root}/tests/system/")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -37,8 +37,8 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
         ("", [], {"passed": 1, "skipped": 3, "deselected": 1}),
         ("CI", [], {"passed": 1, "skipped": 1, "errors": 2, "deselected": 1}),
         (NO_SKIPS_VARIABLE, [], {"passed": 1, "failed": 1, "errors": 2, "deselected": 1}),
-        ("", ["--long", "test-fuzz"], {"passed": 1, "skipped": 1, "deselected": 3}),
-        ("", ["--long", "fleet"], {"skipped": 1, "deselected": 4}),
+        ("", ["--long", "test-fuzz"], {"passed": 1, "deselected": 3}),
+        ("", ["--long", "all"], {"passed": 1, "skipped": 1, "deselected": 3}),
     ],
 )
 def test_selection(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, variable, arguments, outcomes) -> None:
@@ -63,3 +63,41 @@ def test_the_two_suites_cover_all_tests(pytester: pytest.Pytester, arguments: li
     pytester.makepyfile(**FILES)
     passed, _skipped, _failed = pytester.inline_run("-p", "tests.support.selection", *arguments).listoutcomes()
     assert {report.head_line.removeprefix("test_") for report in passed} == names
+
+
+@pytest.mark.parametrize(
+    ("arguments", "source"),
+    [
+        (["--suite", "test"], "pytestmark = pytest.mark.system"),
+        (["--suite", "test"], 'pytestmark = [\n    pytest.mark.long("test-fuzz"),\n]'),
+        (["--suite", "test-system"], ""),
+        (["--long", "test-fuzz"], 'LONG = pytest.mark.long("test-slow")'),
+    ],
+)
+def test_a_file_without_tests_of_the_target_is_not_imported(
+    pytester: pytest.Pytester, arguments: list[str], source: str
+) -> None:
+    pytester.makepyfile(test_other=f"import no_such_library\n{source}")
+    assert pytester.inline_run("-p", "tests.support.selection", *arguments).ret == pytest.ExitCode.NO_TESTS_COLLECTED
+
+
+def test_a_marker_from_a_fixture_selects_its_tests(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(
+        """
+        import pytest
+
+        @pytest.fixture(params=[1, pytest.param(2, marks=pytest.mark.long("test-fuzz"))])
+        def size(request): return request.param
+        """
+    )
+    pytester.makepyfile(**{"tests/test_sizes": "def test_size(size): assert size == 2"})
+    pytester.inline_run("-p", "tests.support.selection", "--long", "test-fuzz").assertoutcome(passed=1)
+
+
+def test_a_marker_that_its_target_cannot_see_is_refused(pytester: pytest.Pytester) -> None:
+    pytester.syspathinsert()
+    pytester.makepyfile(
+        test_first='import pytest\nLONG = pytest.mark.long("test-fuzz")',
+        test_second="from test_first import LONG\n@LONG\ndef test_hidden(): pass",
+    )
+    assert pytester.inline_run("-p", "tests.support.selection", "--suite", "test").ret == pytest.ExitCode.USAGE_ERROR

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import selection
 from tests.support.release_check.catalog import (
     CHECK_VARIABLES,
     MAKEFILES,
@@ -62,6 +63,7 @@ def test_a_check_runs_every_marked_test() -> None:
     markers = {
         (argument.strip('"'), file.relative_to(ROOT))
         for file in (ROOT / "tests").rglob("*.py")
+        if file != Path(selection.__file__)
         for argument in MARKER.findall(file.read_text())
     }
     assert markers
