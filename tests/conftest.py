@@ -18,6 +18,12 @@ pytest_plugins = ["pytester", "tests.support.isolation.plugin", "tests.support.s
 LONGEST = ("tests/system/", "tests/simulation/", "tests/compat/")
 #: Timeout for an asynchronous test, allowing for a busy machine.
 LIMIT_S = 120.0
+#: Allocations between two garbage collections. With Python's default of 700, collections take a tenth of a run.
+GC_THRESHOLD = 50_000
+
+
+def pytest_configure() -> None:
+    gc.set_threshold(GC_THRESHOLD)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -5,16 +5,14 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
 
 from statemachine import feature_levels
+from tests.conventions.sources import ROOT, parse_sources
 
-TABLE = Path(feature_levels.__file__)
-ROOT = TABLE.parents[1]
-PACKAGES = ("statemachine", "executors", "ringrift_cluster")
+TABLE = Path(feature_levels.__file__).resolve()
 #: The constants of the table that are not rules.
 BOUNDS = frozenset({"SUPPORTED_FEATURE_LEVEL", "NEWEST", "BASE_LEVEL"})
 RULES = {name: level for name, level in vars(feature_levels).items() if name.isupper() and name not in BOUNDS}
@@ -26,10 +24,9 @@ LEVEL_FUNCTIONS = frozenset({"supports", "SinceLevel", "format_feature_level_req
 OTHER_LEVELS = re.compile(r"(.*_)?(compression|gzip|log|significance)_level", re.IGNORECASE)
 
 
-@cache
-def parse_sources() -> dict[str, ast.Module]:
-    paths = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py") if path != TABLE)
-    return {str(path.relative_to(ROOT)): ast.parse(path.read_text()) for path in paths}
+def parse_users_of_levels() -> Iterator[tuple[str, ast.Module]]:
+    """Yield the files that can contain a name of `LEVEL_NAME` or `LEVEL_FUNCTIONS`, except for the table itself."""
+    return ((path, tree) for path, tree in parse_sources(containing="(?i)level|supports") if ROOT / path != TABLE)
 
 
 def name_of(node: ast.AST) -> str:
@@ -82,7 +79,7 @@ def find_unnamed_levels(tree: ast.AST) -> Iterator[str]:
 
 
 def test_the_source_names_a_rule_instead_of_a_level():
-    findings = [f"{path}:{finding}" for path, tree in parse_sources().items() for finding in find_unnamed_levels(tree)]
+    findings = [f"{path}:{finding}" for path, tree in parse_users_of_levels() for finding in find_unnamed_levels(tree)]
     assert findings == [], "declare a rule in statemachine/feature_levels.py, and use its constant"
 
 
@@ -116,7 +113,7 @@ def test_a_named_rule_is_accepted(code):
 
 
 def test_every_rule_is_used():
-    used_names = {name_of(node) for tree in parse_sources().values() for node in ast.walk(tree)}
+    used_names = {name_of(node) for _, tree in parse_users_of_levels() for node in ast.walk(tree)}
     assert RULES.keys() - used_names == set()
 
 

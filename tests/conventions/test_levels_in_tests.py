@@ -12,7 +12,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conventions.test_feature_level_rules import ROOT, RULES, name_of
+from tests.conventions.sources import ROOT
+from tests.conventions.test_feature_level_rules import RULES, name_of
 
 LEVEL_PARAMETERS = ("level", "feature_level")
 #: Parsing only the files that match keeps this check fast.

@@ -6,15 +6,13 @@ import ast
 import builtins
 import re
 from collections.abc import Iterator
-from functools import cache
 from graphlib import TopologicalSorter
-from pathlib import Path
 
 import grimp
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("statemachine", "executors", "ringrift_cluster")
+from tests.conventions.sources import PACKAGES, parse_sources
+
 DOCUMENTED_NODES = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 #: The text from "Raises" to the end of its sentence. A dot inside a name, as in `msgspec.DecodeError`, does not end it.
 RAISES_CLAUSE = re.compile(r"\b[Rr]aises?\b(.*?)(?:\.(?:\s|$)|$)", re.DOTALL)
@@ -22,12 +20,6 @@ RAISES_CLAUSE = re.compile(r"\b[Rr]aises?\b(.*?)(?:\.(?:\s|$)|$)", re.DOTALL)
 CLASS_NAME = re.compile(r"\b[A-Z]+[a-z][A-Za-z0-9]*\b")
 #: Capitalized words that Raises clauses use and that are not classes.
 PROPER_NOUNS = {"Ctrl", "Elo", "Git", "GPUs", "IDs", "Linux", "Lustre", "OpenSpiel", "Python", "Raft", "SQLite"}
-
-
-@cache
-def parse_source() -> dict[str, ast.Module]:
-    paths = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
-    return {str(path.relative_to(ROOT)): ast.parse(path.read_bytes()) for path in paths}
 
 
 def list_identifiers(module: ast.Module) -> Iterator[str]:
@@ -60,24 +52,24 @@ def find_asyncio_wait_for(module: ast.Module) -> Iterator[int]:
 
 
 def test_every_class_named_after_raises_exists() -> None:
-    modules = parse_source()
     known_names = {*dir(builtins), *PROPER_NOUNS}
-    for module in modules.values():
+    documented = []
+    for path, module in parse_sources():
         known_names.update(list_identifiers(module))
-    documented = [(path, name) for path, module in modules.items() for name in list_documented_exceptions(module)]
+        documented += [(path, name) for name in list_documented_exceptions(module)]
     assert documented
     assert [(path, name) for path, name in documented if name not in known_names] == []
 
 
 def test_no_loop_hides_a_condition_in_its_iterable() -> None:
-    modules = parse_source()
-    assert [f"{path}:{line}" for path, module in modules.items() for line in find_conditional_iterables(module)] == []
+    modules = parse_sources(containing=r"\belse\b(?!:)")
+    assert [f"{path}:{line}" for path, module in modules for line in find_conditional_iterables(module)] == []
 
 
 def test_the_source_does_not_use_asyncio_wait_for() -> None:
     """In Python 3.11, it loses a cancellation that arrives as the awaited call finishes. Use `asyncio.timeout`."""
-    modules = parse_source()
-    assert [f"{path}:{line}" for path, module in modules.items() for line in find_asyncio_wait_for(module)] == []
+    modules = parse_sources(containing=r"\bwait_for\b")
+    assert [f"{path}:{line}" for path, module in modules for line in find_asyncio_wait_for(module)] == []
 
 
 def test_only_the_consensus_package_has_an_import_cycle() -> None:

@@ -245,6 +245,7 @@ def test_every_documented_option_exists(document: Path) -> None:
 # --- links, endpoints, codes, metrics ----------------------------------------------------------------------
 
 
+@cache
 def anchors(text: str) -> set[str]:
     """Return a document's heading anchors, as common Markdown viewers generate them."""
     headings = re.findall(r"^#+ (.+)$", without_fenced_blocks(text), flags=re.MULTILINE)
