@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec import structs
 
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
@@ -20,7 +19,6 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, build_python_template
 from tests.executors.hosts import SshGatewaySite, build_progress_template, build_ssh_target, run_ssh_gateway
-from tests.support.memory_cluster import QUICK
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -110,15 +108,13 @@ async def test_rebooted_host_has_no_earlier_state(
 
     monkeypatch.setattr(SshConnection, "call", report_boot_id)
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
-    async with run_ssh_gateway(server, tmp_path, timing=structs.replace(QUICK, suspect_after_ms=5_000)) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         job = one.assign_job("w1", build_python_template(WAIT))
         await one.wait_for_output(job.job, "up")
         host = one.gateway.hosts["h1"]
         boot_id = "after"
         one.proxy.cut()
         await wait_until_async(lambda: host.agent and host.agent.resources.boot_id == "after")
-        # The cluster accepts another boot only after the previous agent has been silent for this long.
-        one.cluster.advance_clock(6)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
         # Unlike a real reboot, the simulated one leaves a process, which the new agent must not adopt.
         await wait_until_async(lambda: not one.runners and not one.list_remote_job_pids())
