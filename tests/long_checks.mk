@@ -15,6 +15,8 @@ AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
+# The tests that run a live agent.
+AGENT_TESTS = $(sort $(shell grep -rlE --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))
 # Runs a module with the isolation that pytest gives to tests.
 ISOLATED := $(BIN)/python -m tests.support.isolation
 WORKERS = $(if $(filter-out 1,$(JOBS)),-n $(JOBS) --dist loadfile)
@@ -56,7 +58,7 @@ test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop a
 	@for process in $$(seq $(LOAD)); do while kill -0 $$$$ 2>/dev/null; do :; done & done; \
 		for round in $$(seq $(REPEAT)); do \
 			echo "== round $$round of $(REPEAT)"; \
-			$(BIN)/python -m pytest -q $(WORKERS) tests/executors/agent $(ARGS) || exit; \
+			$(BIN)/python -m pytest -q $(WORKERS) $(AGENT_TESTS) $(ARGS) || exit; \
 		done
 
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
@@ -125,7 +127,7 @@ test-trainers: $(STAMP) ## compare the recorded losses with those of real traine
 test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 12 minutes
 	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
 
-# The next three targets share their images and programs. CONTRIBUTING.md lists the packages that they need.
+# The next three targets share their images and programs. docs/internals/testing.md lists the packages that they need.
 RUNTIMES := .venv-runtimes
 ISOLATE := tests/external/containers/isolate.sh
 BUILD_IMAGE := $(ISOLATE) --host-network $(RUNTIMES) tests/external/containers/build_images.sh

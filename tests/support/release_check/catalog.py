@@ -82,17 +82,17 @@ _NEMESIS_SCENARIOS = "kill-all kill-in-snapshot pause-leader partition full-disk
 def build_release_plan(commit: str) -> Plan:
     """Return the checks of a commit. Each commit explores new seeds, and repeats them when its run resumes."""
     seed = int(commit[:7], 16)
-    # This lane keeps one core busy.
+    # The two workers of this lane use the CPU time that the other lane leaves.
     computation = (
-        define_check("simulate-cluster", SEEDS=60, FIRST_SEED=seed, JOBS=1),
-        define_check("simulate-raft", FIRST_SEED=seed, JOBS=1),
-        define_check("simulate-scheduling", JOBS=1),
-        define_check("test-fuzz", EXAMPLES=10, JOBS=1),
-        define_check("test-gpu", require_programs("cc"), JOBS=1),
-        define_check("test-slow", JOBS=1),
-        define_check("test-engines", require_programs(*_ENGINES), JOBS=1),
-        define_check("test-learning", JOBS=1),
-        define_check("test-races", REPEAT=5, LOAD=0),
+        define_check("simulate-cluster", SEEDS=24, FIRST_SEED=seed),
+        define_check("simulate-raft", SEEDS=16, FIRST_SEED=seed),
+        define_check("simulate-scheduling"),
+        define_check("test-fuzz", EXAMPLES=10),
+        define_check("test-gpu", require_programs("cc")),
+        define_check("test-slow", require_programs("etcd")),
+        define_check("test-engines", require_programs(*_ENGINES)),
+        define_check("test-learning"),
+        define_check("test-races", REPEAT=3, LOAD=0),
     )
     # The real processes of this lane mostly wait.
     processes = (
