@@ -43,7 +43,7 @@ test: $(STAMP) ## run the linters, the type checker and the test suite
 	@$(MAKE) --no-print-directory --jobs 2 lint test-suite; status=$$?; \
 		echo "== user and system CPU time, of this shell and of the checks"; times; exit $$status
 
-test-system: $(STAMP) ## run the tests with clusters of real processes, SSH servers and a browser
+test-system: $(STAMP) ## run the expensive tests: real processes, SSH servers, a browser, training and simulations
 	$(SUITE) -n 4 --suite test-system
 
 test-statemachine: $(STAMP) ## check that the tests of the state machine take all its branches
@@ -62,7 +62,7 @@ lint: $(STAMP) ## check style, types and import rules
 	$(BIN)/lint-imports
 
 snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
-	$(BIN)/python -m pytest -q tests/docs/snapshots --snapshot-update
+	$(BIN)/python -m pytest -q tests/docs/snapshots tests/system/dashboard/test_wording.py --snapshot-update
 
 reference: $(STAMP) ## regenerate the reference pages of the manual from the code
 	$(BIN)/python -m tests.docs.reference

@@ -9,6 +9,7 @@ import sys
 import textwrap
 from pathlib import Path
 
+import pytest
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
@@ -21,6 +22,8 @@ from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, populate_clust
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.system
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "operations" / "monitoring.md"
 

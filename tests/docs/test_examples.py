@@ -16,13 +16,14 @@ from tests.support.node_processes import TestCluster
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "training" / "python-client.md"
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
 
 
 @pytest.mark.cluster
-@pytest.mark.system
 def test_every_example_of_the_python_client_runs(tmp_path: Path) -> None:
     (worker,) = (program for program in PROGRAMS if "work_claim" in program)
     # The example that reads the files of `fleet create` needs a cluster with TLS.
@@ -95,7 +96,6 @@ print(f"{wins} won, {games - wins} lost, 0 drawn")""",
 
 
 @pytest.mark.cluster
-@pytest.mark.system
 def test_the_engine_of_the_guide_gets_a_better_model(tmp_path: Path) -> None:
     guide = (ROOT / "docs" / "training" / "engine.md").read_text(encoding="utf-8")
     stages = re.findall(r"^ *```toml\n(.*?)^ *```", guide, re.DOTALL | re.M)[0]

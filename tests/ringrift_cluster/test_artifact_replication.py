@@ -29,6 +29,8 @@ from statemachine.settings import Artifacts
 from tests.support.storage_nodes import EAGER, StaleCluster, StorageSite, run_storage_maintenance, serve_storage_nodes
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": %d}'
 
 

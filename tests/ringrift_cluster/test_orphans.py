@@ -37,6 +37,8 @@ from tests.support.memory_cluster import MemoryCluster
 from tests.support.storage_nodes import EAGER, StorageNode, StorageSite, run_storage_maintenance, serve_storage_nodes
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 CONFIG = "square8_2p"
 RULES = '{"collect_ms": 50, "manifest_age_ms": 50, "push_after_ms": 3600000, "store_audit_ms": 50}'
 NO_GRACE = replace(EAGER, blob_min_age_s=0.0, request_timeout_s=0.0)

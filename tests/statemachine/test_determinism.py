@@ -95,6 +95,7 @@ def test_the_logs_of_these_tests_reach_every_command_table_and_status(runs):
     assert not unreached(runs), "add a maker for these to tests/support/histories.py, at the newest feature level"
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapshot(runs, tmp_path):
     files = [tmp_path / f"{number}.msgpack" for number in range(len(runs))]

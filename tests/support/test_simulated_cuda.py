@@ -14,6 +14,8 @@ from tests.support.gpu_cards import H100, L4, MIB, RTX_4090, T4, Card, ComputeMo
 from tests.support.simulated_cuda.other_process import hold_gpu_in_other_process
 from tests.support.simulated_cuda.runner import CudaCallError, CudaRunner, start_cuda_runner
 
+pytestmark = pytest.mark.system
+
 SAME_DEVICE = "Expected all tensors to be on the same device"
 UNSYNCHRONIZED = "before it synchronized"
 BUSY = "CUDA-capable device.s. is/are busy or unavailable"

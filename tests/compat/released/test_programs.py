@@ -12,6 +12,8 @@ from ringrift_cluster import client
 from tests.compat.released.interface import types
 from tests.support.node_processes import TestCluster
 
+pytestmark = pytest.mark.system
+
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/program.py"))
 
 

@@ -58,6 +58,7 @@ def voter(data):
         node.kill()
 
 
+@pytest.mark.system
 @pytest.mark.cluster
 def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release, data, voter):
     wait_until(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)

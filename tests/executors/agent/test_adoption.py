@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from executors.agent.state_db import StateDb
 from executors.machine import host
@@ -32,6 +33,8 @@ from tests.executors.agents import (
 )
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
+
+pytestmark = pytest.mark.system
 
 
 async def test_jobs_survive_the_agent_and_are_adopted_by_the_next_one(tmp_path: Path) -> None:

@@ -33,6 +33,8 @@ from tests.executors.flaky_programs import (
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 
 async def test_restarted_agent_keeps_the_restart_delay_and_count(
     tmp_path: Path,
@@ -147,7 +149,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.system
 async def test_pending_restart_survives_a_killed_node_process(
     tmp_path: Path,
 ) -> None:

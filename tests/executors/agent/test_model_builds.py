@@ -30,6 +30,8 @@ from statemachine.types import Input
 from tests.executors.agent.test_project_builds import BUILD, Fleet, fleet  # noqa: F401 - `fleet` is a fixture
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 VERSION = ProjectVersion("a" * 64, model_build=("embed",))
 
 
@@ -173,7 +175,6 @@ async def wait_for_failure(node: Fleet, name: str) -> Work:
     return node.cluster.work(name)
 
 
-@pytest.mark.system
 def test_each_player_gets_its_version_built_with_its_model_until_the_job_ends(fleet: Any) -> None:  # noqa: F811
     async def go(node: Fleet) -> None:
         patch, _ = add_versions(node, *(f'echo {name} $(cat "$RINGRIFT_MODEL") > engine' for name in ("patch", "base")))
@@ -186,7 +187,6 @@ def test_each_player_gets_its_version_built_with_its_model_until_the_job_ends(fl
     fleet(go)
 
 
-@pytest.mark.system
 def test_a_failed_build_names_the_player_and_becomes_the_log_of_the_job(fleet: Any) -> None:  # noqa: F811
     async def go(node: Fleet) -> None:
         broken, _ = add_versions(node, "echo 'a.c:1:2: err''or: depht'; seq 5000; exit 2", "touch engine")

@@ -27,6 +27,8 @@ from tests.executors.nvml import Driver
 from tests.support.memory_cluster import PATIENT
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 EAGER = AgentOptions(
     cpu_slots=3,
     labels=("fast",),

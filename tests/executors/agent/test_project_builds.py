@@ -42,6 +42,8 @@ from tests.executors.holders import Holder
 from tests.support.memory_cluster import PATIENT
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 PLAY = """
 import json, os, pathlib
 here = pathlib.Path(__file__).parent
@@ -175,7 +177,6 @@ def test_insufficient_disk_space_for_a_version_is_a_machine_fault(fleet: Any, mo
     fleet(go)
 
 
-@pytest.mark.system
 def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         go_on = tmp_path / "go-on"
@@ -223,7 +224,6 @@ def test_build_that_exceeds_its_limits_is_terminated(
     fleet(go, options=replace(OPTIONS, disk_floor=FreeSpaceThreshold(50.0, 2**39)))
 
 
-@pytest.mark.system
 def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path / "node/artifacts")
 
@@ -301,7 +301,6 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     return players
 
 
-@pytest.mark.system
 def test_two_versions_play_each_other_in_one_evaluation(fleet: Any, tmp_path: Path) -> None:
     thinks = Path(sticks.program(tmp_path).argv[1]).read_text()
 

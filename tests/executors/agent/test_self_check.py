@@ -27,6 +27,8 @@ from tests.support.manual_clock import ManualClock
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 CHECKED = replace(OPTIONS, self_check_every_s=0.05)
 
 
@@ -101,7 +103,6 @@ async def test_a_node_without_slots_and_gpus_is_not_checked(tmp_path: Path, monk
         assert not one.agent.status().not_ready
 
 
-@pytest.mark.system
 async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     variables = tmp_path / "programs.env"
     variables.touch(mode=0o600)

@@ -25,6 +25,8 @@ from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
 from tests.support.selection import UNSUPPORTED
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.system
+
 BOOT = host.boot_id()
 wait_for_shim = partial(wait_until, timeout_s=60.0, interval_s=0.005, retry_on=())
 
@@ -220,6 +222,7 @@ def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
     assert (record.signal, record.cause) == (9, "kill")
 
 
+@pytest.mark.smoke
 def test_a_lapsed_lease_ends_the_group_with_nobody_asking(keep: Keep) -> None:
     kept = keep(STUBBORN, grace_s=100.0, margin_s=100.0)
     kept.wait_for_output("up")

@@ -16,6 +16,8 @@ from tests.executors.process import stop_programs
 from tests.executors.process.shims import ShimJob, run_under_shim
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.system
+
 PROGRAMS = shlex.join([sys.executable, "-I", "-S", stop_programs.__file__])
 TRAINER = f"{PROGRAMS} trainer"
 TORCHRUN = f"{PROGRAMS} torchrun"

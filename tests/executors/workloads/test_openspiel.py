@@ -22,6 +22,8 @@ from executors.workloads.nn.exported import Exported
 from tests.executors.workloads import programs
 from tests.support.messages import mentions
 
+pytestmark = pytest.mark.system
+
 #: Placement, movement, passes, extra turns, flat tensors, thousands of actions, and three players.
 VARIED_GAMES = [
     "othello",

@@ -19,6 +19,8 @@ from executors.workloads.selfplay import Recorder, Seating, play
 from executors.workloads.shards import Positions
 from tests.executors.workloads import programs
 
+pytestmark = pytest.mark.system
+
 SMALL = ["--channels", "8", "--blocks", "1", "--engine", "gumbel-mcts", "--simulations", "4"]
 
 
@@ -39,6 +41,7 @@ def load(game: DropK, job_dir: Path) -> list[Positions]:
     return [shards.read(path, game.key, game.height, game.width, game.players) for path in paths]
 
 
+@pytest.mark.smoke
 def test_the_same_seed_gives_the_same_bytes_and_another_seed_other_games(tmp_path: Path, model: str) -> None:
     words = ["--config", "connect4_2p", "--games", "6", "--batch", "4", "--model", model, *SMALL]
     process = programs.start(tmp_path / "a", "selfplay", *words, "--seed", "7")

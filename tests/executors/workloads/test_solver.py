@@ -5,10 +5,13 @@ from __future__ import annotations
 import random
 
 import numpy as np
+import pytest
 
 from executors.workloads import games
 from executors.workloads.games.dropk import Drop, DropK
 from tests.bench import connect_four
+
+pytestmark = pytest.mark.system
 
 
 def exhaustive(game: DropK, state: Drop) -> float:

@@ -19,6 +19,8 @@ from executors.workloads.nn.optimizer import Optimizer, levelled
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 
+pytestmark = pytest.mark.system
+
 SMALL = ["--config", "connect4_2p", "--channels", "8", "--blocks", "1", "--batch-size", "32"]
 
 
@@ -137,7 +139,6 @@ def test_a_checkpoint_of_another_optimizer_is_not_continued(
     assert programs.progress(tmp_path)[0]["counts"]["steps"] == 0
 
 
-@pytest.mark.system
 def test_sigterm_ends_in_a_checkpoint_and_the_next_attempt_goes_on_from_it(tmp_path: Path, shard: Path) -> None:
     words = [*SMALL, "--data", str(shard), "--steps", "100000"]
     process = programs.start(tmp_path, "training", *words)
@@ -153,6 +154,7 @@ def test_sigterm_ends_in_a_checkpoint_and_the_next_attempt_goes_on_from_it(tmp_p
     assert again[-1]["counts"]["steps"] == reached + 2
 
 
+@pytest.mark.smoke
 def test_training_continues_from_a_model_and_counts_all_its_steps(tmp_path: Path, shard: Path) -> None:
     listed = tmp_path / "list"
     listed.write_text(f"{shard}\n\n")

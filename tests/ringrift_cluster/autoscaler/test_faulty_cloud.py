@@ -6,6 +6,8 @@ import pytest
 
 from tests.ringrift_cluster.autoscaler.faulty_cloud import BUDGETS, Site
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize("hours", [12, pytest.param(60, marks=pytest.mark.long("test-slow"))])
 @pytest.mark.parametrize("seed", range(3))

@@ -24,6 +24,8 @@ from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS
 from tests.support.messages import numbers_in
 from tests.support.state_machine import CONFIG, TEMPLATE, change_setting, define_game_config, define_template, digest_of
 
+pytestmark = pytest.mark.system
+
 #: An L4 as its driver reports it, and an item that only the nominal size could run.
 REAL_L4 = reporting(gpus=(Gpu("gpu0", "L4", 23_034 * 2**20),))
 LARGE = Needs(gpus=1, vram_bytes=23 * GIB)

@@ -34,6 +34,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
+pytestmark = pytest.mark.system
+
 #: A log that spans several response chunks, with characters of one to four bytes and an invalid UTF-8 byte.
 LOG = "".join(f"{n:05} " + "\u7881" * (n % 17) + "\u00e9\U0001f3b2\n" for n in range(9000)).encode() + b"\xff end\n"
 

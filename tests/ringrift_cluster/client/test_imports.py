@@ -14,6 +14,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.pki import Authority
 
+pytestmark = pytest.mark.system
+
 SERVERS = ("starlette", "fastapi", "uvicorn", "pysyncobj", "cryptography", "asyncssh", "pydantic")
 #: Prefixes of this project's own packages. Other packages may be loaded.
 OWN = ("executors.", "ringrift_cluster.")

@@ -243,6 +243,7 @@ def test_the_screen_names_leader_jobs_ratings_and_pids() -> None:
         assert word in shown
 
 
+@pytest.mark.system
 def test_the_chart_is_a_picture(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     path = plot_rating_chart(snapshot(), tmp_path)

@@ -22,6 +22,8 @@ from statemachine import queries
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
 
+pytestmark = pytest.mark.system
+
 PROMETHEUS = Path(__file__).resolve().parents[3] / "deploy" / "prometheus"
 RULES = (PROMETHEUS / "rules.yml").read_text()
 TESTS = (PROMETHEUS / "rules_test.yml").read_text()

@@ -18,6 +18,8 @@ from ringrift_cluster.fleet.on_machine import NodeInstallation
 from tests.support.systemd import install_fake_systemd
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.system
+
 ODD = """odd % $HOME "quo'ted" \\ back; ü"""
 
 

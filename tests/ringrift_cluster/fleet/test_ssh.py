@@ -19,6 +19,8 @@ from statemachine.settings import Machine
 from tests.support.messages import raises_with
 from tests.support.sshd import Sshd, latin_1, missing
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def openssh(tmp_path: Path) -> Iterator[Sshd]:
@@ -57,7 +59,6 @@ async def test_a_new_host_key_is_taken_on_request_and_a_changed_one_never(server
         await SshMachineConnection.open("n", machine, way)
 
 
-@pytest.mark.system
 async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,7 +82,6 @@ async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_
     assert 'labels = ["Ω"]' in (tmp_path / "Jörg Ω/n/node.toml").read_text(encoding="utf-8")
 
 
-@pytest.mark.system
 async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_taken(server: Sshd, tmp_path: Path) -> None:
     machine = Machine(address="127.0.0.1", port=server.port, user=server.user, key_file=str(server.key_file))
     known = tmp_path / "known_hosts"
@@ -95,7 +95,6 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
             assert "--accept-new" not in str(caught.value)
 
 
-@pytest.mark.system
 async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine(
         address="127.0.0.1", port=server.port, user=server.user, key_file=str(server.key_file), host_key=server.host_key
@@ -132,7 +131,6 @@ def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | No
     return SshAccessOptions(str(tmp_path / "nodes"), known_hosts=tmp_path / "known_hosts", config=config)
 
 
-@pytest.mark.system
 async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openssh: Sshd, tmp_path: Path) -> None:
     way = configured(openssh, tmp_path)
     shell = await SshMachineConnection.open("n", Machine(address="gpubox"), way)
@@ -163,7 +161,6 @@ async def test_a_configuration_that_cannot_be_read_is_named(config: bytes, said:
         await SshMachineConnection.open("n", machine, way)
 
 
-@pytest.mark.system
 async def test_jump_hosts_come_from_the_machine_or_the_ssh_configuration(openssh: Sshd, tmp_path: Path) -> None:
     inner = Machine(address="127.0.0.1", port=openssh.port)
     for machine, more in (
@@ -189,7 +186,6 @@ async def test_new_jump_host_key_is_not_accepted_with_the_machine_key(openssh: S
     assert "--accept-new" not in str(caught.value)
 
 
-@pytest.mark.system
 async def test_a_locked_key_is_named_and_the_agent_unlocks_it(
     openssh: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

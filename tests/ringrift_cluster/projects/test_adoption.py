@@ -30,6 +30,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
 
+pytestmark = pytest.mark.system
+
 PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('net')",
     "play.py": "import sys; assert open(sys.argv[1]).read(); open(sys.argv[2], 'w').write('game\\n' * 3)",
@@ -348,7 +350,6 @@ def test_a_checkout_is_adopted_with_its_templates_and_config(checkout: Path, vot
     assert first.config == "hex8_2p", "the model of the trial is the first one of the loop"
 
 
-@pytest.mark.system
 def test_first_weights_that_another_config_has_are_refused_before_the_other_stages_run(
     checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
@@ -366,7 +367,6 @@ def test_first_weights_that_another_config_has_are_refused_before_the_other_stag
     assert {one.config for one in replica.machine.state.models.values()} == {"hex8_2p", "square8_2p"}
 
 
-@pytest.mark.system
 def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
     replica, url = voter
     (checkout / "match.py").write_text("import sys; open(sys.argv[1]), open(sys.argv[2]); print('3 won, 1 lost')")
@@ -396,7 +396,6 @@ def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
     assert len([name for name in state.settings if name.startswith("template/")]) == 10
 
 
-@pytest.mark.system
 def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
     replica, url = voter
     words = (str(checkout), "--python", sys.executable)
@@ -492,7 +491,6 @@ def test_no_setting_is_written_when_a_stage_fails(checkout: Path, voter: tuple[F
     assert not replica.machine.state.settings
 
 
-@pytest.mark.system
 def test_somebody_who_has_no_file_is_asked_for_the_stages(
     checkout: Path, voter: tuple[FakeVoter, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

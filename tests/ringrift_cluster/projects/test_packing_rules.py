@@ -25,6 +25,8 @@ from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.messages import raises_with
 
+pytestmark = pytest.mark.system
+
 PEM, Format = serialization.Encoding.PEM, serialization.PrivateFormat
 PRIVATE = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 KEY = PRIVATE.private_bytes(PEM, Format.PKCS8, serialization.NoEncryption()).decode()

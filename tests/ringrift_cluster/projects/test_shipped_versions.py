@@ -18,6 +18,8 @@ from tests.ringrift_cluster.projects.test_adoption import FILE
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.messages import mentions, raises_with
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def repository(tmp_path: Path) -> Path:

@@ -27,6 +27,8 @@ from tests.ringrift_cluster.raft.test_transport import run
 from tests.support.selection import FUZZ_EXAMPLES
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 LONG = pytest.mark.long("test-fuzz")
 #: Ten thousand TLS handshakes take minutes, so a run with fewer than 50 examples has a smaller flood.
 HANDSHAKES = min(200 * FUZZ_EXAMPLES, 10_000)

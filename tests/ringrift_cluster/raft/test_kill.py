@@ -7,11 +7,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import Consistency
 from tests.ringrift_cluster.raft.loopback import FAST, encode_add_work, free_ports
+
+pytestmark = pytest.mark.system
 
 LIMITS = RaftLimits(snapshot_entries=15, tail_entries=5)
 

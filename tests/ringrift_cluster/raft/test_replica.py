@@ -30,7 +30,10 @@ from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work, free
 from tests.support.messages import build_mention_pattern, mentions
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
 
+
+@pytest.mark.smoke
 async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()

@@ -13,6 +13,8 @@ from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, encode_add_wo
 from tests.support.pki import Authority
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 
 class Certified(Loopback):
     """Voters that each have a certificate and no shared secret."""
@@ -31,6 +33,7 @@ class Certified(Loopback):
         )
 
 
+@pytest.mark.smoke
 async def test_certified_voters_need_no_other_secret(tmp_path: Path) -> None:
     async with Certified(tmp_path) as cluster:
         await cluster.start()

@@ -17,6 +17,8 @@ from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.run import simulate
 from tests.simulation.cluster.scenario import OLDEST_LEVEL, SOLO_CONFIG
 
+pytestmark = pytest.mark.system
+
 LONG = pytest.mark.long("simulate-cluster")
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
 COVERAGE = {
@@ -33,6 +35,7 @@ COVERAGE = {
 }
 
 
+@pytest.mark.smoke
 def test_a_short_run_violates_no_assertion():
     outcome = simulate(seed=1, hours=1)
     assert outcome.findings == []

@@ -13,6 +13,8 @@ import pytest
 from tests.simulation.raft.failed_seeds import FAILED_SEEDS
 from tests.simulation.raft.switches import BY_MESSAGES, SWITCHES
 
+pytestmark = pytest.mark.system
+
 LONG = pytest.mark.long("simulate-raft")
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -72,6 +74,7 @@ def test_each_correction_is_shown_by_runs_or_by_messages():
     assert shown == {f"G{number}" for number in range(1, 17)}
 
 
+@pytest.mark.smoke
 def test_commit_before_majority_fsync_is_detected_and_reported_briefly():
     assert "G7" in SWITCHES
     ran = simulate("--seed", "1", "--disable", "G7", shrink=True)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.scheduling.long_run import CONFIGS, LongRun
+
+pytestmark = pytest.mark.system
 
 
 def test_stored_bytes_stay_proportional_to_the_window_and_every_training_reads_all_of_it() -> None:

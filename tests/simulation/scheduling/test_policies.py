@@ -8,6 +8,8 @@ from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_functi
 from statemachine.evaluation.reviews import get_review
 from tests.simulation.scheduling.simulation import STEP_S, Simulation, read
 
+pytestmark = pytest.mark.system
+
 LONG = pytest.mark.long("simulate-scheduling")
 
 

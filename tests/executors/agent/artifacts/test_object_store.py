@@ -20,6 +20,8 @@ from executors.storage.store import FileTooLarge
 from tests.support import s3
 from tests.support.storage_nodes import resume_download
 
+pytestmark = pytest.mark.system
+
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
 

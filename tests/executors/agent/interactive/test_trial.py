@@ -26,6 +26,8 @@ TEMPLATES = Path(__file__).parents[4] / "deploy" / "templates"
 sys.path.insert(0, str(STAND_INS))
 from standing_in import array, database  # noqa: E402
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(autouse=True)
 def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,6 +131,7 @@ def test_every_shipped_template_is_tried() -> None:
     assert {path.stem for path in TEMPLATES.glob("*.json")} == {name for name, *_ in WORKS} | shown
 
 
+@pytest.mark.smoke
 def test_negative_verdict_is_a_result_and_not_a_crash(tmp_path: Path) -> None:
     weak = {"model": _file(tmp_path / "m", b"weak")}
     report = Trial(tmp_path, shipped("policy-gauntlet"), {"games": "9"}, weak, config="hex8_2p").run()

@@ -29,6 +29,8 @@ from tests.executors.agents import (
 )
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 
 async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:

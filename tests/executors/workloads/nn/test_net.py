@@ -15,6 +15,8 @@ from executors.workloads.nn import net
 from executors.workloads.nn.modelfile import NetSpec
 from tests.executors.workloads.test_search import after, compiled
 
+pytestmark = pytest.mark.system
+
 
 def small(game: DropK, seed: int = 1) -> net.Net:
     return net.untrained(game, NetSpec(game.key, 8, 1), seed)

@@ -18,6 +18,8 @@ from executors.workloads.nn.modelfile import NetSpec
 from tests.executors.workloads.test_openspiel import load, random_games
 from tests.support.training_operators import count_operators_per_step
 
+pytestmark = pytest.mark.system
+
 CPU = torch.device("cpu")
 RULES = "go(board_size=4)"
 

@@ -21,6 +21,8 @@ from executors.workloads.nn.window_memory import GIB, PROCESS_BYTES, SHUFFLE_BYT
 from executors.workloads.shards import OpenSpielPositions, Positions
 from tests.executors.workloads import programs
 
+pytestmark = pytest.mark.system
+
 CPU = torch.device("cpu")
 
 

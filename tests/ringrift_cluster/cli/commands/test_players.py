@@ -40,6 +40,8 @@ from tests.support.state_machine import (
     train_candidate,
 )
 
+pytestmark = pytest.mark.system
+
 MANIFEST = """
 configs = ["chess"]
 [evaluation]

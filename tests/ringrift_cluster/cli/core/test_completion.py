@@ -24,6 +24,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
 
+pytestmark = pytest.mark.system
+
 NODE = "127.0.0.1:8770"
 
 
@@ -135,7 +137,6 @@ def test_a_shell_that_was_told_once_completes_names(url: str, tmp_path: Path, mo
 @pytest.mark.parametrize(
     "before", [b"# caf\xe9", b"fpath+=$ZDOTDIR/.zfunc; autoload -Uz compinit; compinit -u\n"], ids=["latin-1", "0.3.0"]
 )
-@pytest.mark.system
 def test_every_tab_press_of_a_new_zsh_completes(tmp_path: Path, before: bytes) -> None:
     """`before` is a .zshrc that is not UTF-8, or one like that which release 0.3.0 left."""
     directory = tmp_path / "it's zsh"

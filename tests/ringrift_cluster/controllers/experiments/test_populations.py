@@ -23,6 +23,8 @@ from tests.statemachine.experiments import test_populations as rules
 from tests.support.state_machine import add_work, assign_work, digest_of, start_job
 from tests.support.synthetic_learning import GAME, NAME, RATE, TURN_MS, Learners
 
+pytestmark = pytest.mark.system
+
 #: Machine time budget of a single run or of a whole population.
 MACHINE_MS = 500 * TURN_MS
 

@@ -25,6 +25,8 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of
 
+pytestmark = pytest.mark.system
+
 Histograms = NDArray[np.int64]
 DRAWS = 0.1
 ADVANTAGE = 0.25

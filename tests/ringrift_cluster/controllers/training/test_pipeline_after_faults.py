@@ -26,6 +26,8 @@ from statemachine.types import Beat, Evidence, Needs, PeerFacts
 from statemachine.work import availability
 from tests.support.fleet import Fleet
 
+pytestmark = pytest.mark.system
+
 NODES = ("node-0", "node-1", "node-2")
 #: Interval at which the operator restores lost champions, in turns of 2 s.
 ROUND = 50

@@ -29,6 +29,8 @@ from ringrift_cluster.protocol.status import Health
 from statemachine.types import Gpu, PeerFacts
 from tests.support.node_processes import free_ports
 
+pytestmark = pytest.mark.system
+
 OK, WARNING, FAILED, SKIPPED = CheckStatus
 TORCH = """
 import os

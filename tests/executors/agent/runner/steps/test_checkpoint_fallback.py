@@ -21,6 +21,8 @@ from tests.executors.agents import build_python_template, run_agent_node
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 #: Saves in place. The first job saves `good` and is killed, and the second is killed in the middle of a save.
 TORN_SAVE = """
 import json, os, sys

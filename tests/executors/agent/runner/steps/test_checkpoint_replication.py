@@ -27,6 +27,8 @@ from tests.executors.agents import WAIT, AgentNode, run_agent_node
 from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 OFTEN = replace(QUICK, checkpoint_ms=20)
 #: Reports the checkpoint that it finds. Without a checkpoint it waits, and the test saves one on its behalf.
 RESUMES = f"""

@@ -27,6 +27,8 @@ from tests.executors.agents import AgentNode, build_python_template, run_agent_n
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 #: Continues counting from its checkpoint, and saves a checkpoint when asked to stop.
 COUNTS = """
 import json, os, signal, sys, time

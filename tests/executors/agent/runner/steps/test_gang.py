@@ -25,6 +25,8 @@ from tests.executors.agents import OPTIONS, AgentNode, build_python_template, ru
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 LOOPBACK = next(name for name in psutil.net_if_addrs() if find_interface_address(name) == "127.0.0.1")
 MEMBER: AgentOptions = replace(OPTIONS, gang_network="test", gang_interface=LOOPBACK)
 #: Rank 1 sends its environment to rank 0, which reports it as the result.

@@ -35,6 +35,8 @@ from tests.executors.flaky_programs import (
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.system
+
 
 async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:

@@ -27,6 +27,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.python_games import EXAMPLE, REGISTRATION, edit_example, find_line_number, write_files
 
+pytestmark = pytest.mark.system
+
 #: Each check starts one or two Python processes.
 LONG = pytest.mark.long("test-openspiel")
 RULES = "domineering(size=3)"

@@ -23,6 +23,8 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
+pytestmark = pytest.mark.system
+
 
 class Shell:
     """The commands of an operator, and the state that they change."""
@@ -118,7 +120,6 @@ def test_all_stages_follow_version_update_and_rollback(
     shell.run("use", "nothing", code=5)
 
 
-@pytest.mark.system
 def test_changed_stages_are_adopted_again_and_keep_what_the_team_has_set(checkout: Path, shell: Shell) -> None:
     shell.adopt(checkout, "--config", "hex8_3p", "--no-try")
     write(checkout, manifest.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
