@@ -30,7 +30,10 @@ def test_the_project_files_differ_only_in_the_referee() -> None:
     assert tomllib.loads(fastchess_project) == tomllib.loads((EXAMPLE / "ringrift.toml").read_text())
 
 
-@pytest.mark.parametrize("project_file", ["ringrift.toml", pytest.param("fastchess.toml", marks=needs_fastchess)])
+@pytest.mark.parametrize(
+    "project_file",
+    ["ringrift.toml", pytest.param("fastchess.toml", marks=[pytest.mark.long("test-fastchess"), needs_fastchess])],
+)
 def test_one_command_tests_a_patch_on_a_real_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, project_file: str
 ) -> None:

@@ -81,7 +81,7 @@ def _require_visible_targets(item: pytest.Item, targets: tuple[str, ...]) -> Non
 
 @cache
 def _may_have_tests_of(target: str, path: Path, root: Path) -> bool:
-    """Decide whether a target must import a file, from its text and that of the helpers in its directory and above."""
+    """Decide whether a target must import a file, from its text and that of each conftest.py above it."""
     source = path.read_text()
     is_system_file = _is_in_system_directory(path, root)
     if target == "test":
@@ -90,12 +90,13 @@ def _may_have_tests_of(target: str, path: Path, root: Path) -> bool:
         return True
     marker = "mark.system" if target == "test-system" else f'mark.long("{target}")'
     directories = [directory for directory in path.parents if directory.is_relative_to(root)]
-    return marker in source or any(marker in _read_helpers(directory) for directory in directories)
+    return marker in source or any(marker in _read_conftest(directory) for directory in directories)
 
 
 @cache
-def _read_helpers(directory: Path) -> str:
-    return "".join(path.read_text() for path in directory.glob("*.py") if not path.match("test_*.py"))
+def _read_conftest(directory: Path) -> str:
+    path = directory / "conftest.py"
+    return path.read_text() if path.exists() else ""
 
 
 def _is_in_system_directory(path: Path, root: Path) -> bool:

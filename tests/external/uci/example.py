@@ -12,10 +12,7 @@ import pytest
 EXAMPLE = Path(__file__).parents[3] / "examples" / "uci"
 STOCKFISH = Path("/usr/games/stockfish")
 FASTCHESS = os.environ.get("FASTCHESS") or shutil.which("fastchess") or ""
-needs_fastchess = (
-    pytest.mark.long("test-fastchess"),
-    pytest.mark.skipif(not FASTCHESS, reason="put fastchess on the PATH, or set FASTCHESS to its path"),
-)
+needs_fastchess = pytest.mark.skipif(not FASTCHESS, reason="put fastchess on the PATH, or set FASTCHESS to its path")
 
 
 def read_tags(pgn: Path, name: str) -> list[str]:

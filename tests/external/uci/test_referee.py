@@ -96,7 +96,9 @@ class Referee:
         return blame[1], blame[2]
 
 
-@pytest.fixture(params=["builtin", pytest.param("fastchess", marks=needs_fastchess)])
+@pytest.fixture(
+    params=["builtin", pytest.param("fastchess", marks=[pytest.mark.long("test-fastchess"), needs_fastchess])]
+)
 def referee(request: pytest.FixtureRequest, library_dir: Path, tmp_path: Path) -> Referee:
     for side in "ab":
         (tmp_path / side).mkdir()

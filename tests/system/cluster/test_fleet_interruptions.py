@@ -9,10 +9,10 @@ import asyncssh
 import pytest
 
 from ringrift_cluster.client import NewWork
-from tests.system.cluster import test_fleet_lifecycle
+from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD
 from tests.system.cluster.test_fleet_lifecycle import Lifecycle
 
-pytestmark = test_fleet_lifecycle.pytestmark
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-fleet-lifecycle"), WITHOUT_SYSTEMD]
 
 
 @pytest.fixture(scope="module")
