@@ -25,6 +25,7 @@ from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
 from statemachine.schema.plans import Plan
 from statemachine.tallies import NodeResults, sum_node_results, swap_player_sides, total_games, wins_draws_losses
+from statemachine.types import HoldKind
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import BAD_NODE, Machine
 from tests.simulation.cluster.programs import START_ERROR, Programs, compute_expected_score
@@ -126,10 +127,19 @@ class VerdictOracle:
         score, games = _compute_score(test, (match for match in matches if match.peer != BAD_NODE))
         if games:
             is_first_leading = score > compute_expected_score((sprt.elo0 + sprt.elo1) / 2)
-            if is_first_leading != has_first_won:
+            if is_first_leading != has_first_won and not self._has_waited_in_vain(test):
                 self._report(f"{description}; the first player scored {score:.0%} in {games} games on other nodes")
         elif node := self._find_available_node():
             self._report(f"{description}, although {node} was available")
+
+    def _has_waited_in_vain(self, test: TwoPlayerTest) -> bool:
+        """Return whether the test suspected the bad node, but had no healthy node to ask.
+
+        The cluster then accepts the verdict, which is a limit in "When a verdict waits" in the manual.
+        """
+        hold = get_review(test).hold
+        is_suspected = hold is not None and hold.kind is HoldKind.SUSPECT_NODE and BAD_NODE in hold.nodes
+        return is_suspected and not self._find_available_node()
 
     def _check_blame(self, subject: str, reason: str) -> None:
         """Report a test that was abandoned, or a model that was refused, for failures of the bad node alone."""
