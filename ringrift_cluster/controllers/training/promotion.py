@@ -38,6 +38,7 @@ from statemachine.evaluation.gauntlets import get_regression_check_name_and_oppo
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -203,6 +204,11 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     if participant_model_digest(spec.opponent) and not against_champion and _is_match_outdated(state, test, champion):
         note = "the champion or its evaluation harness changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
+    is_promotable = _can_gating_match_promote_candidate(state, test)
+    if against_champion and not is_promotable and state.models[champion].promoted_at_ms > test.started_at_ms:
+        # A regression check would otherwise continue as a gating match of the model that was rolled back.
+        note = "the opponent was restored as the champion during the match"
+        return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     if against_champion and (change := _describe_changed_conditions(state, config, test)):
         note = f"{change} changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
@@ -210,9 +216,15 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
             long_enough = command.evidence.games >= config.gate.floor_games
-            if against_champion and long_enough:
+            if against_champion and long_enough and is_promotable:
                 return [command, PromoteModel(spec.config, spec.candidate, champion, command.evidence)]
     return commands
+
+
+def _can_gating_match_promote_candidate(state: State, test: Gauntlet) -> bool:
+    """Return False for a former champion, and for a model that `branch rollback` has returned to its branch."""
+    candidate = state.models[test.spec.candidate]
+    return candidate.config == test.spec.config and candidate.status is not ModelStatus.FORMER
 
 
 def _describe_changed_conditions(state: State, config: GameConfig, test: Gauntlet) -> str:

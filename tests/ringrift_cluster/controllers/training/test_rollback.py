@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
 from statemachine import queries
 from statemachine.alarms.current import active_alarms
+from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import RollbackModel
 from statemachine.schema.cluster import Event
+from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from tests.support.fleet import Fleet
@@ -65,6 +72,63 @@ def test_an_operator_who_brings_the_loser_back_is_not_overruled() -> None:
     for _ in range(20):
         fleet.run_round()
     assert queries.champion_digest(fleet.state, KEY) == loser
+
+
+def run_until(fleet: Fleet, condition: Callable[[], object]) -> None:
+    for _ in range(100):
+        if condition():
+            return
+        fleet.run_round()
+    pytest.fail("the situation was not reached in 100 rounds")
+
+
+def list_running_checks(fleet: Fleet) -> list[str]:
+    names = fleet.state.index.open_tests.get(KEY, ())
+    return [name for name in names if name.startswith("watch-")]
+
+
+def roll_back_during_check(fleet: Fleet) -> str:
+    run_until(fleet, lambda: list_running_checks(fleet))
+    (check,) = list_running_checks(fleet)
+    champion, predecessor, *_ = queries.champion_history(fleet.state, KEY)
+    fleet.apply(RollbackModel(KEY, predecessor, champion, "it plays strange openings"))
+    return check
+
+
+def take_back_branch_during_check(fleet: Fleet) -> str:
+    """Only the branch's candidates win, so the parent's champion remains the opponent of the check."""
+    branch = f"{KEY}.trial"
+    fleet.score = lambda work: 3 if branch in work or work.startswith("watch-") else 1
+    run_until(fleet, lambda: queries.champion_digest(fleet.state, KEY))
+    fleet.apply(StartBranches((BranchSpec(branch, KEY, "trial"),)))
+    run_until(fleet, lambda: fleet.state.totals.get(branch) and fleet.state.totals[branch].promotions)
+    fleet.apply(TakeOverBranch(branch, "it is stronger"))
+    fleet.run_policies()
+    (check,) = list_running_checks(fleet)
+    fleet.apply(TakeBackBranch(branch, "it is slower"))
+    return check
+
+
+@pytest.mark.parametrize("restore_predecessor", [roll_back_during_check, take_back_branch_during_check])
+def test_a_check_ends_when_an_operator_restores_the_predecessor(restore_predecessor: Callable[[Fleet], str]) -> None:
+    fleet = Fleet(peers=WIDE, score=lambda work: 3)
+    check = restore_predecessor(fleet)
+    fleet.run_policies()
+    assert fleet.state.gauntlets[check].status is GauntletStatus.SUPERSEDED
+    assert fleet.refused == []
+
+
+def test_a_former_champion_can_be_tested_but_is_not_promoted() -> None:
+    fleet = Fleet(peers=WIDE, score=lambda work: 3)
+    former_champion = fleet.state.gauntlets[roll_back_during_check(fleet)].spec.candidate
+    fleet.score = lambda work: 3 if work.startswith("rematch") else 1
+    champion = queries.champion_digest(fleet.state, KEY)
+    opponent = rated_player_name(champion, fleet.state.configs()[KEY])
+    fleet.apply(StartGauntlet("rematch", KEY, former_champion, opponent))
+    run_until(fleet, lambda: fleet.state.gauntlets["rematch"].finished_at_ms)
+    assert fleet.state.gauntlets["rematch"].status is GauntletStatus.ACCEPTED
+    assert queries.champion_digest(fleet.state, KEY) == champion
+    assert fleet.refused == []
 
 
 def test_a_champion_as_strong_as_the_one_before_it_stays() -> None:
