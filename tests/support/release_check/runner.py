@@ -7,7 +7,8 @@ import os
 import shlex
 import signal
 import time
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -35,11 +36,12 @@ class Runner:
     async def run_plan(self, plan: Plan) -> None:
         """Run the checks that have not passed. Raises an exception group with CheckoutError if the files change."""
         for lanes in ((plan.first,), plan.lanes):
+            queues = [deque(lane) for lane in lanes]
             async with asyncio.TaskGroup() as tasks:
-                for lane in lanes:
-                    tasks.create_task(self._run_lane(lane))
+                for queue in queues:
+                    tasks.create_task(self._run_lane(_take_checks(queue, queues)))
 
-    async def _run_lane(self, lane: Sequence[Check]) -> None:
+    async def _run_lane(self, lane: Iterable[Check]) -> None:
         for check in lane:
             if self._record.has_passed(check.name):
                 continue
@@ -97,6 +99,15 @@ class Runner:
         self._record.duration_s = round(time.monotonic() - self._started_s, 1)
         save_record(self._record_path, self._record)
         print(result, flush=True)
+
+
+def _take_checks(own_queue: deque[Check], queues: Sequence[deque[Check]]) -> Iterator[Check]:
+    """Yield a lane's own checks, and then the last checks of other lanes, so that no lane is idle."""
+    while own_queue:
+        yield own_queue.popleft()
+    for queue in queues:
+        while queue:
+            yield queue.pop()
 
 
 async def _stop_process_group(process: asyncio.subprocess.Process) -> None:

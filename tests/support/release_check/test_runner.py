@@ -80,6 +80,12 @@ def test_the_lanes_run_at_the_same_time_after_the_first_check(project: Path) -> 
     assert all(result["duration_s"] <= record["duration_s"] for result in record["results"])
 
 
+def test_a_finished_lane_takes_over_the_checks_of_another(project: Path) -> None:
+    # The reader ends only if the writer runs at the same time.
+    assert run_lanes(project, [define_check("reader"), define_check("writer")], [GOOD]) == 0
+    assert [read_statuses(project, check) for check in ("reader", "writer", "good")] == [["passed"]] * 3
+
+
 def test_a_failure_does_not_end_the_run_and_stays_on_record(
     project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
