@@ -9,6 +9,7 @@ SECONDS ?= 15
 SEED ?= 1
 FROM ?=
 EXAMPLES ?= 100
+ITEMS ?= 500
 REPEAT ?= 20
 LOAD ?= 2
 AXE := 4.14.1
@@ -45,8 +46,8 @@ simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequentia
 
 ##@ Real processes under faults
 
-test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers through kills, full disks, slow links and NAT (SEED=1 ARGS="--jobs 500")
-	$(ISOLATED) tests.system.chaos --seed $(SEED) $(ARGS)
+test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers through kills, full disks, slow links and NAT (SEED=1 ITEMS=500)
+	$(ISOLATED) tests.system.chaos --seed $(SEED) --jobs $(ITEMS) $(ARGS)
 	$(if $(ARGS),,$(ISOLATED) tests.system.chaos.training --seed $(SEED))
 	$(if $(ARGS),,$(LONG_TESTS))
 
@@ -77,6 +78,9 @@ test-fuzz: $(STAMP) ## send malformed requests and run the exhaustive property t
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) $(LONG_TESTS)
 
 test-gpu: $(STAMP) ## run training, nodes and planted faults on simulated GPUs; uses no real GPU
+	$(LONG_TESTS)
+
+test-gpu-variants: $(STAMP) ## run doctor --test-gpus on every simulated card and fault, and train on more kinds of GPU nodes
 	$(LONG_TESTS)
 
 test-learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates

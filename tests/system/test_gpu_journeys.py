@@ -24,8 +24,6 @@ from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.simulated_cuda import read_cuda_usage, simulate_cuda_machine
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long("test-gpu")
-
 STAGES = {"initial", "selfplay", "training", "evaluation"}
 #: The local provider, with one machine type whose nodes have a simulated L4.
 PROVIDER = """
@@ -95,6 +93,7 @@ def wait_for_promotion_on_gpu(voter: NodeProcess, gpu_directory: Path, stages: s
     assert {usage.command[2] for usage in programs if usage.operators} == stages
 
 
+@pytest.mark.long("test-gpu-variants")
 def test_a_workstation_with_a_desktop(cluster: TestCluster, project: str, tmp_path: Path) -> None:
     voter = start_voter(cluster, simulate_cuda_machine(tmp_path / "gpu", RTX_4090))
     run_command(voter, "workload", "adopt", project)
@@ -103,6 +102,7 @@ def test_a_workstation_with_a_desktop(cluster: TestCluster, project: str, tmp_pa
     wait_for_promotion_on_gpu(voter, tmp_path / "gpu", STAGES - {"initial"})
 
 
+@pytest.mark.long("test-gpu-variants")
 def test_a_gpu_node_that_joins_later(cluster: TestCluster, project: str, tmp_path: Path) -> None:
     voter = start_voter(cluster, {})
     assert mentions(run_command(voter, "workload", "adopt", project, code=1), "--no-try")
@@ -112,6 +112,7 @@ def test_a_gpu_node_that_joins_later(cluster: TestCluster, project: str, tmp_pat
     wait_for_promotion_on_gpu(voter, tmp_path / "gpu", STAGES)
 
 
+@pytest.mark.long("test-gpu")
 def test_an_autoscaled_node(
     cluster: TestCluster, project: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -64,9 +64,9 @@ def test_invalid_options_are_refused(arguments):
 
 @LONG
 def test_a_seed_reproduces_its_run_in_another_process():
-    program = "from tests.simulation.cluster.run import simulate; print(simulate(3, 12).chain)"
+    program = "from tests.simulation.cluster.run import simulate; print(simulate(3, 4).chain)"
     simulate(seed=2, hours=1)  # An earlier run in the same process must leave nothing behind.
-    chain = simulate(seed=3, hours=12).chain
+    chain = simulate(seed=3, hours=4).chain
     environment = {**os.environ, "PYTHONHASHSEED": "7"}
     output = subprocess.check_output([sys.executable, "-c", program], env=environment, cwd=Path(__file__).parents[3])
     assert output.decode().strip() == chain

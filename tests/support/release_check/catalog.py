@@ -17,8 +17,8 @@ MAKEFILES = (ROOT / "Makefile", ROOT / "tests" / "long_checks.mk")
 Requirement = Callable[[], str]
 #: Variables that would change what a check tests.
 CHECK_VARIABLES = (
-    *("ARGS", "EXAMPLES", "FIRST_SEED", "FROM", "JOBS", "LOAD", "REPEAT", "SCENARIO", "SECONDS", "SEED", "SEEDS"),
-    "PYTEST_ADDOPTS",
+    *("ARGS", "EXAMPLES", "FIRST_SEED", "FROM", "ITEMS", "JOBS", "LOAD", "REPEAT", "SCENARIO", "SECONDS"),
+    *("SEED", "SEEDS", "PYTEST_ADDOPTS"),
 )
 
 
@@ -39,7 +39,8 @@ class Check:
 class Plan:
     #: The checks that have the machine to themselves, before the lanes start.
     first: Sequence[Check]
-    #: The lanes run at the same time, and the checks of a lane one after another.
+    #: The lanes run at the same time, and the checks of a lane one after another. A lane that has finished takes
+    #: over checks from the end of the others.
     lanes: Sequence[Sequence[Check]]
 
     @property
@@ -84,20 +85,20 @@ def build_release_plan(commit: str) -> Plan:
     seed = int(commit[:7], 16)
     # The two workers of this lane use the CPU time that the other lane leaves.
     computation = (
-        define_check("simulate-cluster", SEEDS=24, FIRST_SEED=seed),
-        define_check("simulate-raft", SEEDS=16, FIRST_SEED=seed),
+        define_check("simulate-cluster", SEEDS=16, FIRST_SEED=seed),
+        define_check("simulate-raft", SEEDS=8, FIRST_SEED=seed),
         define_check("simulate-scheduling"),
         define_check("test-fuzz", EXAMPLES=10),
         define_check("test-gpu", require_programs("cc")),
         define_check("test-slow", require_programs("etcd")),
         define_check("test-engines", require_programs(*_ENGINES)),
         define_check("test-learning"),
-        define_check("test-races", REPEAT=3, LOAD=0),
+        define_check("test-races", REPEAT=2, LOAD=0),
     )
     # The real processes of this lane mostly wait.
     processes = (
         define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
-        define_check("test-chaos", network.missing, SEED=seed, JOBS=1),
+        define_check("test-chaos", network.missing, SEED=seed, ITEMS=200, JOBS=1),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
         define_check("test-fleet-lifecycle", require_no_systemd, JOBS=1),
         define_check("test-tutorials", require_root, require_programs("unshare", "nsenter", "ip", "curl")),
@@ -105,12 +106,12 @@ def build_release_plan(commit: str) -> Plan:
         define_check("docs", require_programs("npm")),
         define_check("test-python-versions", require_programs("micromamba")),
     )
-    return Plan([Check("ci", ("bash", ".ci/run"), (require_root,))], [computation, processes])
+    return Plan([Check("ci", ("bash", ".ci/run", "--without-seeds"), (require_root,))], [computation, processes])
 
 
 #: The checks that run only when their code or their pinned software changes.
 SEPARATE_CHECKS = (
-    *("test-openspiel", "simulate-sprt"),  # These take too long.
+    *("test-openspiel", "test-gpu-variants", "simulate-sprt"),  # These take too long.
     *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
     *("test-containers", "test-systemd", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
     *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -40,7 +41,7 @@ def test_every_make_target_is_classified_once() -> None:
 def test_every_variable_that_the_release_check_sets_reaches_its_recipe() -> None:
     definitions = MAKEFILES[1].read_text()
     assert set(re.findall(r"^(\w+) \?=", definitions, re.MULTILINE)) <= set(CHECK_VARIABLES)
-    for check in build_release_plan("0" * 40).checks:
+    for check in chain.from_iterable(build_release_plan("0" * 40).lanes):
         for assignment in check.command[2:]:
             recipe = re.sub(r"\$\((LONG_TESTS|WORKERS)\)", "$(JOBS)", RECIPES[check.name])
             assert f"$({assignment.partition('=')[0]})" in recipe, check

@@ -178,7 +178,7 @@ def list_steps(gpu: Mapping[str, Any], verdict: Verdict) -> list[str]:
     return [step["name"] for step in gpu["steps"] if step["verdict"] == verdict]
 
 
-@pytest.mark.long("test-gpu")
+@pytest.mark.long("test-gpu-variants")
 def test_every_simulated_card_passes(tmp_path: Path) -> None:
     code, reports = run_whole_test(tmp_path, simulate_cuda_machine(tmp_path / "cuda", *gpu_cards.CARDS))
     assert code == 0, reports
@@ -191,7 +191,7 @@ def test_every_simulated_card_passes(tmp_path: Path) -> None:
         assert gpu["other_processes"] == len(card.processes)
 
 
-@pytest.mark.long("test-gpu")
+@pytest.mark.long("test-gpu-variants")
 def test_wrong_numbers_fail_the_steps_that_use_them(tmp_path: Path) -> None:
     faults = [
         ({"convolution": 1.1, "conv2d": 1.1}, {"inference"}, set()),
