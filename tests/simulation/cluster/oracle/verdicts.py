@@ -34,6 +34,8 @@ from tests.simulation.cluster.world import World
 
 #: A healthy node counts as available once it has been able to take a job for this long.
 MIN_AVAILABLE_MS = 5 * MINUTE_MS
+#: The documented time for which a verdict waits for a second opinion.
+MIN_WAIT_MS = 15 * MINUTE_MS
 #: The interval of the checks of voided games. An unsupported verdict may survive one check, but not two.
 RECHECK_MINUTES = 5
 #: A healthy node whose score is this many standard errors from the truth looks like a bad node.
@@ -138,8 +140,10 @@ class VerdictOracle:
         The cluster then accepts the verdict, which is a limit in "When a verdict waits" in the manual.
         """
         hold = get_review(test).hold
-        is_suspected = hold is not None and hold.kind is HoldKind.SUSPECT_NODE and BAD_NODE in hold.nodes
-        return is_suspected and not self._find_available_node()
+        if hold is None or hold.kind is not HoldKind.SUSPECT_NODE or BAD_NODE not in hold.nodes:
+            return False
+        has_waited = self._world.state.now_ms >= hold.since_ms + MIN_WAIT_MS
+        return has_waited and not self._find_available_node()
 
     def _check_blame(self, subject: str, reason: str) -> None:
         """Report a test that was abandoned, or a model that was refused, for failures of the bad node alone."""
