@@ -47,11 +47,17 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     selected, deselected = [], []
     for item in items:
-        targets = _list_targets(item)
-        _require_visible_targets(item, targets)
-        (selected if _is_selected(targets, config) else deselected).append(item)
+        is_selected = _is_selected(_list_targets(item), config) or _find_target_that_misses(item)
+        (selected if is_selected else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if target := _find_target_that_misses(item):
+        message = f"`make {target}` would not find this test; write its marker in its file or in a conftest.py"
+        pytest.fail(message, pytrace=False)
 
 
 def _list_targets(item: pytest.Item) -> tuple[str, ...]:
@@ -70,13 +76,12 @@ def _is_selected(targets: tuple[str, ...], config: pytest.Config) -> bool:
     return not is_long and config.getoption("--suite") in (*targets, None)
 
 
-def _require_visible_targets(item: pytest.Item, targets: tuple[str, ...]) -> None:
-    """Refuse a test that its own target would not import, and that would therefore never run."""
-    for target in targets:
+def _find_target_that_misses(item: pytest.Item) -> str:
+    """Return a target of a test that would not import the test's file, or an empty string."""
+    for target in _list_targets(item):
         if not _may_have_tests_of(target, item.path, item.config.rootpath):
-            raise pytest.UsageError(
-                f"`make {target}` would not find {item.nodeid}; write its marker in that file or in a conftest.py"
-            )
+            return target
+    return ""
 
 
 @cache

@@ -100,4 +100,4 @@ def test_a_marker_that_its_target_cannot_see_is_refused(pytester: pytest.Pyteste
         test_first='import pytest\nLONG = pytest.mark.long("test-fuzz")',
         test_second="from test_first import LONG\n@LONG\ndef test_hidden(): pass",
     )
-    assert pytester.inline_run("-p", "tests.support.selection", "--suite", "test").ret == pytest.ExitCode.USAGE_ERROR
+    pytester.inline_run("-p", "tests.support.selection", "--suite", "test").assertoutcome(failed=1)
