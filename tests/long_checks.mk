@@ -16,8 +16,9 @@ AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
-# The tests that run a live agent.
-AGENT_TESTS = $(sort $(shell grep -rlE --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))
+# The tests of the agent, and the other tests that run a live agent.
+AGENT_TESTS = tests/executors/agent \
+	$(sort $(shell grep -rlE --exclude-dir=agent --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))
 # Runs a module with the isolation that pytest gives to tests.
 ISOLATED := $(BIN)/python -m tests.support.isolation
 WORKERS = $(if $(filter-out 1,$(JOBS)),-n $(JOBS) --dist loadfile)
