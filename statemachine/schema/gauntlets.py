@@ -23,7 +23,7 @@ class GauntletStatus(TextEnum):
     INCONCLUSIVE = "inconclusive"
     #: The evaluation jobs failed, so the candidate's strength is unknown.
     ABANDONED = "abandoned"
-    #: The champion changed during the match, so the candidate is tested again.
+    #: The champion changed during the match. A model that is still a candidate is tested again.
     SUPERSEDED = "superseded"
 
 
