@@ -142,7 +142,9 @@ def test_parameters_and_the_output_of_programs_are_unchanged() -> None:
     assert encode_styles(mark_verbatim(OWN_TEXT)) == OWN_TEXT
 
 
-def test_stored_text_is_printed_unchanged(url: str) -> None:
+def test_stored_text_is_printed_unchanged(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # `projects try` keeps its working directory.
+
     def run(*words: str) -> str:
         result = runner.invoke(app, [*words, "--api", url])
         assert result.exit_code == 0, result.output
