@@ -273,3 +273,10 @@ PYTHON_GAMES = 5
 CURRENT_CHAMPION_SELFPLAY = 5
 #: The autoscaler records why a queued pilot cannot start, and replaces a pilot whose launch has failed.
 BLOCKED_PILOTS = 5
+
+# Level 6
+
+#: Work items, tests and artifacts record who created them and for what purpose, so their IDs have no meaning.
+ORIGINS = 6
+#: A cancellation, the end of a test and a node that refuses jobs have a code beside their text.
+REASON_CODES = 6

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, get_args
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 # Importing a module registers its transitions. The other modules with transitions are imported by name below.
@@ -39,7 +40,7 @@ from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
 from statemachine.cluster.tombstones import RECOVERY_FENCE_JUMP
-from statemachine.commands import Command, IdempotentCommand, SignedCommand
+from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
@@ -78,6 +79,15 @@ def run_with_audit_event(txn: Txn, cmd: SignedCommand) -> Any:
     if cmd.by:
         cluster_control.emit_operator_audit_event(txn, cmd.by, cmd.command)
     return value
+
+
+@handles(AttributedCommand)
+def run_with_origin(txn: Txn, cmd: AttributedCommand) -> Any:
+    txn.origin = cmd.origin
+    try:
+        return HANDLERS[type(cmd.command)](txn, cmd.command)
+    finally:
+        txn.origin = UNSET
 
 
 check_transitions_match_commands(get_args(Command))

@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar, cast
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
+from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import EVENT_DETAILS
@@ -106,6 +107,8 @@ class Txn:
         self.fence = 0
         self.seq = 0
         self.event_seq = 0
+        #: The origin of the rows that the current command creates, if it is wrapped in `AttributedCommand`.
+        self.origin: RowOrigin | UnsetType = UNSET
         #: The current entry's writes so far, in order: (table, key, row | changed fields | None) and events.
         self.written: list[tuple[str, str, Any]] = []
         #: The current command's writes, in order: (table, key, old row, new row).
@@ -165,6 +168,10 @@ class Txn:
         """Return a new, unique fencing token."""
         self.fence += 1
         return self.fence
+
+    def build_origin(self, purpose: Purpose) -> RowOrigin | UnsetType:
+        """Return the origin of a row that the current request creates for a known purpose."""
+        return RowOrigin(self.origin.creator, purpose) if self.origin else UNSET
 
     def event_details_if_supported(self, **detail: str) -> dict[str, str]:
         """Return the given event details if the cluster supports `EVENT_DETAILS`, and otherwise no details."""

@@ -15,6 +15,7 @@ from statemachine.feature_levels import (
     IDLE_GPU_REPORTS,
     LOAD_REPORTS,
     PROGRAM_STATUS,
+    REASON_CODES,
 )
 from statemachine.versioned_structs import SinceLevel
 
@@ -117,6 +118,38 @@ class HoldKind(StrEnum):
     CONFLICTING_NODES = "conflicting_nodes"
     #: A player crashes or loses on time in most games on the nodes that have played so far.
     FAILING_PLAYER = "failing_player"
+
+
+class ReasonCode(TextEnum):
+    """Why a work item or test ended. Code decides from this value, and people read the text beside it."""
+
+    #: Only the text gives the reason, such as one that a user has typed.
+    OTHER = "other"
+    #: No node has one of the item's input files.
+    LOST_INPUT = "lost_input"
+    #: The training item does not start from the head of its config.
+    OUTDATED_INPUT = "outdated_input"
+    #: The item's test has ended.
+    TEST_ENDED = "test_ended"
+    #: The opening book has no more openings for the item or test.
+    BOOK_EXHAUSTED = "book_exhausted"
+    #: An operator has cancelled the gating match.
+    CANCELLED = "cancelled"
+    #: The opponent of the gating match failed to play against itself.
+    CALIBRATION_FAILED = "calibration_failed"
+
+
+class NotReadyCode(TextEnum):
+    """Why a node accepts no jobs."""
+
+    #: The node is ready, or has a fault that only the text describes.
+    OTHER = "other"
+    #: The node is shutting down, or is close to its time limit.
+    STOPPING = "stopping"
+    #: The node has a preemption notice.
+    PREEMPTED = "preempted"
+    #: The machine is reserved for its owner, or soon will be.
+    OWNER_HOURS = "owner_hours"
 
 
 class Value(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -339,6 +372,8 @@ class Beat(Value, frozen=True):
     idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, SinceLevel(IDLE_GPU_REPORTS)] = None
     #: The desktop memory and compute mode of the GPUs, sent after joining and whenever they have changed.
     gpu_sharing: Annotated[SharingByGpu | None, SinceLevel(GPU_SHARING_REPORTS)] = None
+    #: The code for `facts.not_ready`, sent after joining and whenever the facts have changed.
+    not_ready_code: Annotated[NotReadyCode | None, SinceLevel(REASON_CODES)] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

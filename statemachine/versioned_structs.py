@@ -75,6 +75,20 @@ def minimum_feature_level(value: Struct) -> int:
     return next(n for n in levels if convert_struct_to_type(convert_to_feature_level(value, n), kind) == value)
 
 
+def compute_level_of_set_fields(value: Struct) -> int:
+    """Return the highest feature level among a value's own fields that differ from their defaults."""
+    later_fields = _list_later_fields(type(value))
+    return max((level for name, default, level in later_fields if getattr(value, name) != default), default=BASE_LEVEL)
+
+
+@cache
+def _list_later_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
+    """Return the name, default and feature level of each field that was added after level 1."""
+    hints = get_type_hints(kind, include_extras=True)
+    levels = ((info, _read_since_level_annotation(hints[info.name])) for info in fields(kind))
+    return [(info.name, info.default, level) for info, level in levels if level > BASE_LEVEL]
+
+
 def find_field_above_feature_level(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
     round_tripped = convert_struct_to_type(convert_to_feature_level(value, level), type(value))

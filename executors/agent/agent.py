@@ -60,7 +60,7 @@ from executors.tracking import recorder
 from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
-from statemachine.schema.peers import STOPPING
+from statemachine.types import NotReadyCode
 
 log = logging.getLogger(__name__)
 
@@ -159,7 +159,10 @@ class Agent:
             facts = await self.resources.run_in_disk_pool(self.node.measure_initial_facts)
             if self.resources.store.projects is not None:
                 await self.resources.run_in_disk_pool(self.resources.store.projects.load_completed_builds)
-            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.find_not_ready_reason())
+            refusal, refusal_code = self.departure.find_scheduled_refusal()
+            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or refusal)
+            if refusal and not facts.not_ready:
+                self.heartbeat.not_ready_code = refusal_code
             self.heartbeat.gpu_sharing = self.node.gpu_sharing
             self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
             await run_until_first_done(guard_against_cloned_data_directory(self.resources), self._halt.wait())
@@ -360,6 +363,16 @@ class Agent:
 
     # --- Maintenance ---
 
+    def _choose_not_ready_reason(self, disk_error: str, secrets_error: str) -> tuple[str, NotReadyCode]:
+        """Return the most important reason why the node accepts no jobs. The text is empty if the node is ready."""
+        fault = secrets_error or self.self_check.not_ready_reason or self._start_limits.describe_stale_cluster_view()
+        reasons = (
+            self.departure.find_departure_reason(),
+            (disk_error, NotReadyCode.OTHER),
+            self.departure.find_scheduled_refusal(),
+        )
+        return next(((text, code) for text, code in reasons if text), (fault, NotReadyCode.OTHER))
+
     async def _run_maintenance_loop(self) -> None:
         while True:
             await asyncio.sleep(self.options.upkeep_every_s)
@@ -369,26 +382,14 @@ class Agent:
             secrets_error = await self.resources.run_in_disk_pool(
                 secrets_file.describe_secrets_file_error, self.options.program_env_file
             )
-            leaving_reason = STOPPING if self._start_limits.leaving else ""
-            not_ready_reason = (
-                leaving_reason
-                or self.runtime.preemption_notice
-                or facts.not_ready
-                or self.departure.find_not_ready_reason()
-                or secrets_error[:256]
-            )
-            reported_facts = replace(
-                facts,
-                not_ready=not_ready_reason
-                or self.self_check.not_ready_reason
-                or self._start_limits.describe_stale_cluster_view(),
-            )
+            not_ready, not_ready_code = self._choose_not_ready_reason(facts.not_ready, secrets_error[:256])
             if (state := self._replica.live_state()) is not None:
                 self.runtime.program_failures.allow_refetch_from_new_sources(state)
                 templates = {**state.templates(), **state.index.pinned_templates}
                 await self.resources.run_in_disk_pool(self.runtime.program_failures.clear_resolved_failures, templates)
             self.heartbeat.gpu_sharing = self.node.gpu_sharing
-            self.heartbeat.update_facts(reported_facts, self._build_program_status())
+            self.heartbeat.not_ready_code = not_ready_code
+            self.heartbeat.update_facts(replace(facts, not_ready=not_ready), self._build_program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
             await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)
             self.events.reconcile_requested.set()

@@ -14,8 +14,6 @@ import contextlib
 import logging
 from functools import partial
 
-from msgspec.structs import replace
-
 from executors.agent.artifacts.durable_copies import upload_to_durable_node
 from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
@@ -31,6 +29,7 @@ from statemachine.feature_levels import EPHEMERAL_NODES
 from statemachine.replica import Halted, ReplicaError
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import STOPPING
+from statemachine.types import NotReadyCode
 
 log = logging.getLogger(__name__)
 
@@ -87,13 +86,19 @@ class NodeShutdownCoordinator:
         #: Whether a handover has reported every job, uploaded every file and left the cluster.
         self.is_complete = False
 
-    def find_not_ready_reason(self) -> str:
-        """Return why the time limit or the owner's schedule blocks new jobs, or an empty string."""
+    def find_departure_reason(self) -> tuple[str, NotReadyCode]:
+        """Return why a shutdown or a preemption notice blocks new jobs. The text is empty if neither does."""
+        if self._limits.leaving or self._is_handing_over:
+            return STOPPING, NotReadyCode.STOPPING
+        return self._runtime.preemption_notice, NotReadyCode.PREEMPTED
+
+    def find_scheduled_refusal(self) -> tuple[str, NotReadyCode]:
+        """Return why the time limit or the owner's schedule blocks new jobs. The text is empty if neither does."""
         options = self._resources.options
         has_time_limit = options.last_start_ms > 0
         if has_time_limit and self._resources.clock.wall_ms() >= options.last_start_ms:
-            return f"{STOPPING} soon, because of its time limit"
-        return options.notice.find_reason_to_refuse_jobs()
+            return f"{STOPPING} soon, because of its time limit", NotReadyCode.STOPPING
+        return options.notice.find_reason_to_refuse_jobs(), NotReadyCode.OWNER_HOURS
 
     async def watch_for_preemption(self) -> None:
         """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""
@@ -107,7 +112,7 @@ class NodeShutdownCoordinator:
                 self._runtime.preemption_notice = notice_text
                 # After a withdrawal, the maintenance loop updates `not_ready`, since other reasons may apply.
                 if notice_text:
-                    self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=notice_text))
+                    self._heartbeat.refuse_jobs(notice_text, NotReadyCode.PREEMPTED)
             if notice_text:
                 self._runners.stop_all_jobs(notice_text)
                 self._storage.replicate_now()
@@ -188,7 +193,7 @@ class NodeShutdownCoordinator:
 
     async def _refuse_new_jobs(self, within_s: float) -> bool:
         """Report the node as not ready, so that requeued items do not return. Return whether the cluster confirmed."""
-        self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=STOPPING))
+        self._heartbeat.refuse_jobs(STOPPING, NotReadyCode.STOPPING)
         with contextlib.suppress(TimeoutError):
             async with self._resources.clock.timeout(within_s):
                 await self._heartbeat.wait_until_node_facts_acknowledged()

@@ -14,6 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from typing import Any
 
+from msgspec.structs import replace
+
 from executors.agent.clones import AgentRefused as AgentRefused
 from executors.agent.clones import wait_until_node_id_is_free
 from executors.agent.resources import NodeResources
@@ -24,9 +26,9 @@ from executors.threads import run_in_thread_pool
 from statemachine.commands import Command
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, RecordHeartbeats
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import GPU_SHARING_REPORTS
+from statemachine.feature_levels import GPU_SHARING_REPORTS, REASON_CODES
 from statemachine.replica import ReplicaError
-from statemachine.types import Beat, GpuSharing, JobProgress, MachineLoad, PeerFacts
+from statemachine.types import Beat, GpuSharing, JobProgress, MachineLoad, NotReadyCode, PeerFacts
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +59,8 @@ class HeartbeatSender:
         #: Once set, a refused heartbeat no longer makes the node join again.
         self.is_leaving = False
         self.facts = PeerFacts()
+        #: The code for `facts.not_ready`.
+        self.not_ready_code = NotReadyCode.OTHER
         self._resources = resources
         self._runtime = runtime
         self._renewable = renewable
@@ -89,6 +93,11 @@ class HeartbeatSender:
         if self.joined and not SCHEDULING_FIELDS.isdisjoint(self._collect_changed_fields()):
             self._wakeup.set()
 
+    def refuse_jobs(self, reason: str, code: NotReadyCode) -> None:
+        """Report at once that the node accepts no jobs."""
+        self.not_ready_code = code
+        self.update_facts(replace(self.facts, not_ready=reason))
+
     def _collect_changed_fields(self) -> dict[str, Any]:
         """Return the heartbeat fields whose current value the cluster has not acknowledged."""
         fields: dict[str, Any] = {
@@ -99,7 +108,10 @@ class HeartbeatSender:
         }
         if self._resources.replica.feature_level >= GPU_SHARING_REPORTS:
             fields["gpu_sharing"] = self.gpu_sharing
-        return {name: value for name, value in fields.items() if value != self._acknowledged.get(name)}
+        changed_fields = {name: value for name, value in fields.items() if value != self._acknowledged.get(name)}
+        if "facts" in changed_fields and self._resources.replica.feature_level >= REASON_CODES:
+            changed_fields["not_ready_code"] = self.not_ready_code
+        return changed_fields
 
     def reschedule_next_heartbeat(self) -> None:
         """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
@@ -131,6 +143,8 @@ class HeartbeatSender:
                 # In the same log entry, so that the scheduler never sees a GPU without its compute mode.
                 joined_fields["gpu_sharing"] = self.gpu_sharing
                 beat = Beat(resources.peer, self.incarnation, gpu_sharing=self.gpu_sharing)
+                if resources.replica.feature_level >= REASON_CODES:
+                    beat = replace(beat, not_ready_code=self.not_ready_code)
                 commands.append(RecordHeartbeats((beat,)))
             try:
                 result, *_ = await resources.replica.propose(commands)

@@ -21,7 +21,7 @@ def shorten_retry_after_timeout(assignment: Assignment) -> Assignment:
     permanently only if no size fits.
     """
     work, spec = assignment.work, assignment.work.spec
-    if work.error_class != "timeout" or spec.work_type != "evaluation" or stopped_matches.belongs_to_search(spec):
+    if work.error_class != "timeout" or spec.work_type != "evaluation" or stopped_matches.belongs_to_search(work):
         return assignment
     requested_groups = spec.params.get("groups", "")
     if not requested_groups.isdecimal() or not int(requested_groups):

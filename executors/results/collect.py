@@ -165,7 +165,7 @@ def _determine_outcome_of_process(
     verdict = _determine_outcome_from_all_output(folder, work, template, exit_record, stop_cause, run_command, notice)
     if isinstance(verdict, Failure) or not verdict.stopped:
         return verdict
-    if stopped_matches.belongs_to_search(work.spec):
+    if stopped_matches.belongs_to_search(work):
         return Failure("stopped", "the job stopped early, and a search uses only complete results", verdict.exit_code)
     if is_match and not stopped_matches.has_only_whole_groups(verdict, work.spec, template):
         return Failure("stopped", "the match stopped early without reporting whole groups of games", verdict.exit_code)
@@ -176,7 +176,7 @@ def _determine_stopped_match_outcome(
     folder: JobDir, work: Work, template: Template, ended: ExitRecord, stop_cause: str, notice: bool, timeout_ms: int
 ) -> Success | Failure:
     """Return the last sound result of a match that a signal stopped, or a failure if there is none."""
-    if not stopped_matches.belongs_to_search(work.spec):
+    if not stopped_matches.belongs_to_search(work):
         for result in _iter_results_of_stopped_match(folder, template, ended):
             verdict = outcome.classify_job_outcome(ended, result, work, template, "asked")
             if isinstance(verdict, Success) and stopped_matches.has_only_whole_groups(verdict, work.spec, template):
@@ -186,9 +186,7 @@ def _determine_stopped_match_outcome(
     else:
         last_output = stopped_matches.read_last_lines_before_stop(folder.path, ended)
     if stop_cause == "timeout":
-        return stopped_matches.build_time_limit_failure(
-            work.spec, timeout_ms, last_output, outcome.get_exit_code(ended)
-        )
+        return stopped_matches.build_time_limit_failure(work, timeout_ms, last_output, outcome.get_exit_code(ended))
     return outcome.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
 
 

@@ -25,8 +25,11 @@ from executors.results import outcome, summary
 from executors.results.outcome import Failure, Success
 from executors.results.summary import SummaryCountsAndMetrics
 from executors.text import terminal
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.errors import UNDECODABLE
+from statemachine.origins import has_purpose
+from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
 from statemachine.tallies import total_games, wins_draws_losses_from_counts
 from statemachine.types import MatchResult
@@ -43,9 +46,9 @@ def is_match(spec: AddWork) -> bool:
     return has_participants or (spec.work_type == "evaluation" and "groups" in spec.params)
 
 
-def belongs_to_search(spec: AddWork) -> bool:
+def belongs_to_search(work: Work) -> bool:
     """Return whether a work item belongs to a parameter search, which can compare only complete results."""
-    return spec.work.startswith("search/")
+    return has_purpose(work, Purpose.SEARCH)
 
 
 def count_games_per_group(spec: AddWork) -> int:
@@ -138,15 +141,16 @@ def _has_balanced_seats(match: MatchResult) -> bool:
     return all(games == games_by_seats[seats_b, seats_a] for (seats_a, seats_b), games in games_by_seats.items())
 
 
-def build_time_limit_failure(spec: AddWork, timeout_ms: int, last_output: str, exit_code: int) -> Failure:
+def build_time_limit_failure(work: Work, timeout_ms: int, last_output: str, exit_code: int) -> Failure:
     """Build the failure of a match that has no result. The setting comes first, because listings shorten errors."""
+    spec = work.spec
     if not spec.timeout_ms:
         setting = f"timeout_ms.{spec.work_type} in the setting `timing`"
     elif "groups" in spec.params:
         setting = f"gate.stage.timeout_ms in the setting `config/{spec.config}`"
     else:
         setting = "the work item's `timeout_seconds`"
-    if belongs_to_search(spec):
+    if belongs_to_search(work):
         problem = "the match did not finish"
         advice = "or play fewer games per candidate, because a search uses only complete results"
     else:

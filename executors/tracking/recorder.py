@@ -41,6 +41,7 @@ from executors.tracking.sources import PROGRESS
 from executors.tracking.steps import StepCounter
 from executors.tracking.tensorboard import ScalarPoint
 from statemachine.errors import UNDECODABLE
+from statemachine.generated_ids import shorten_training_id
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 from statemachine.types import MAX_COUNT
@@ -72,7 +73,7 @@ STATE = "losses.json"
 
 def derive_training_run_name(config: str, work: str) -> str:
     """Return a work item's run name, such as g12 for the pipeline's item training-hex8_2p-g12-0."""
-    return _escape_directory_name(work.removeprefix(f"training-{config}-").removesuffix("-0") or work)
+    return _escape_directory_name(shorten_training_id(config, work))
 
 
 def get_run_directory(losses: Path, config: str, work: str) -> Path:

@@ -30,7 +30,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
-from statemachine.commands import Command, Effect, IdempotentCommand, SignedCommand
+from statemachine.commands import Effect, SignedCommand, UnattributedCommand, unwrap_command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.commands.jobs import RenewJobs
@@ -251,7 +251,7 @@ class Authorizer:
             self._unlogged += 1
         return Problem(code, message)
 
-    def authorize_command(self, caller: Caller, command: Command) -> Command:
+    def authorize_command(self, caller: Caller, command: UnattributedCommand) -> UnattributedCommand:
         """Authorize a command and return the form to propose. Operator commands are signed with the token's name.
 
         Raises Problem `forbidden` if the token lacks the required scope, if the command chooses code and the token is
@@ -259,8 +259,7 @@ class Authorizer:
         """
         if not caller.name:
             return command
-        inner = command.command if isinstance(command, SignedCommand) else command
-        effect = inner.command if isinstance(inner, IdempotentCommand) else inner
+        effect = unwrap_command(command)
         kind = str(effect.__struct_config__.tag)
         required_scope = effect.required_scope
         if required_scope not in GRANTS[caller.scope]:

@@ -21,13 +21,13 @@ def get_feature_level_required_by_command(command: Command) -> int:
     effect = unwrap_command(command)
     if isinstance(effect, ChangeSetting):
         return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], BASE_LEVEL)
-    return required_feature_level(effect)
+    return required_feature_level(command)
 
 
 def describe_feature_used_by_command(effect: Effect) -> str:
     if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
         return "running a work item on several nodes"
-    if isinstance(effect, AddWork2):
+    if isinstance(effect, AddWork2) and effect.takes:
         first = effect.takes[0]
         return f"using the output of work item {first.work!r} as the input {first.name!r}"
     if isinstance(effect, ChangeSetting):

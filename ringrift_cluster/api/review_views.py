@@ -9,13 +9,12 @@ from msgspec.structs import astuple, replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
-from ringrift_cluster.controllers.evaluation.gauntlets import CALIBRATION_FAILED
-from ringrift_cluster.controllers.evaluation.openings import BOOK_EXHAUSTED
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.protocol.reviews import BookStatus, FaultCounts, NodeReview, VerdictReview
 from statemachine.evaluation import reviews
 from statemachine.evaluation.match_details import find_book_of_test
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
+from statemachine.reasons import get_test_reason, get_test_reason_code
 from statemachine.schema.matches import Faults
 from statemachine.schema.plans import Plan
 from statemachine.schema.reviews import Review
@@ -28,6 +27,7 @@ from statemachine.tallies import (
     total_games,
     wins_draws_losses,
 )
+from statemachine.types import ReasonCode
 
 BLAMED_SIDE = re.compile(CANNOT_PLAY.format("([ab])"))
 
@@ -37,17 +37,16 @@ def build_verdict_review(state: State, test: TwoPlayerTest, name_a: str, name_b:
     review = reviews.get_review(test)
     results_by_node = reviews.get_results_by_node(state, test)
     total = sum_node_results(results_by_node.values())
-    reason = _get_end_reason(test)
     view = VerdictReview(
         faults=_build_fault_counts(total, total.faults),
         voided_games=total.voided_games,
         nodes=_build_node_reviews(review, results_by_node),
-        book=_build_book_status(state, test, total_games(total.tally), reason),
+        book=_build_book_status(state, test, total_games(total.tally)),
         hold=review.hold if reviews.is_test_running(test) else None,
         needs_recheck=review.needs_recheck,
         withdrawn_at_ms=review.withdrawn_at_ms,
         is_status_withdrawn=review.is_status_withdrawn,
-        reason=_name_blamed_player(reason, name_a, name_b),
+        reason=_name_blamed_player(test, name_a, name_b),
     )
     return replace(view, notes=list(_describe_circumstances(view)))
 
@@ -63,14 +62,9 @@ def sum_faults_by_player(state: State, plan: Plan) -> dict[str, Faults]:
     return faults_by_player
 
 
-def _get_end_reason(test: TwoPlayerTest) -> str:
-    if isinstance(test, Plan):
-        return test.reason
-    return test.evidence.note if test.evidence else ""
-
-
-def _name_blamed_player(reason: str, name_a: str, name_b: str) -> str:
-    if reason.startswith(CALIBRATION_FAILED):
+def _name_blamed_player(test: TwoPlayerTest, name_a: str, name_b: str) -> str:
+    reason = get_test_reason(test)
+    if get_test_reason_code(test) is ReasonCode.CALIBRATION_FAILED:
         # The opponent plays both sides of the calibration games.
         return reason
     names = {"a": name_a, "b": name_b}
@@ -105,7 +99,7 @@ def _build_node_reviews(review: Review, results_by_node: dict[str, NodeResults])
     return rows
 
 
-def _build_book_status(state: State, test: TwoPlayerTest, games: int, end_reason: str) -> BookStatus | None:
+def _build_book_status(state: State, test: TwoPlayerTest, games: int) -> BookStatus | None:
     name = reviews.get_test_name(test)
     book = find_book_of_test(state, name)
     if book is None:
@@ -114,7 +108,7 @@ def _build_book_status(state: State, test: TwoPlayerTest, games: int, end_reason
         # The positions do not show the end of the book, because the openings of voided games are played again.
         config = state.config(test.spec.config)
         has_played_all = config is not None and games >= book.book_size * games_per_group(config)
-        is_exhausted = has_played_all or BOOK_EXHAUSTED in end_reason
+        is_exhausted = has_played_all or get_test_reason_code(test) is ReasonCode.BOOK_EXHAUSTED
     else:
         is_exhausted = state.index.opening_stops[name] > book.book_size
     return BookStatus(book.book_size, book.deterministic, is_exhausted)

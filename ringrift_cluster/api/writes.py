@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from executors.text import decoder_errors
+from ringrift_cluster.api.attribution import admit_command
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.feature_levels import find_feature_level_errors
@@ -46,11 +47,9 @@ def _authorize_and_encode_command(call: RequestContext, command: Command) -> Val
 
     Raises Problem if the token does not permit the command, or if a field is invalid.
     """
-    authorizer = call.services.authorizer
-    if authorizer is not None:
-        command = authorizer.authorize_command(call.caller, command)
+    admitted_command = admit_command(call, command)
     try:
-        data = ValidatedCommandBytes(encode_command(command))
+        data = ValidatedCommandBytes(encode_command(admitted_command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
         raise Problem(
             Code.INVALID, f"invalid {command.__struct_config__.tag} command: {decoder_errors.explain(error)}"

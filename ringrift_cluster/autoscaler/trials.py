@@ -25,12 +25,14 @@ from statemachine.nodes.rental_use import (
     time_since_useful_job_ms,
 )
 from statemachine.nodes.rentals import STEM
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import PREEMPTED, STOPPING, PeerStatus
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.settings.cluster import MachineSize
 from statemachine.state import State
+from statemachine.types import NotReadyCode
 from statemachine.work.eligibility import find_placement_obstacle
 
 #: Time that a new node is given to become able to accept the waiting work.
@@ -182,7 +184,8 @@ class _RentedMachineAssessor:
         demands = self._demands
         if self.has_worked:
             # A network fault, a restart or a brief failure says nothing against a machine that has worked.
-            if peer.status is not PeerStatus.ALIVE or peer.facts.not_ready.startswith((STOPPING, PREEMPTED)):
+            is_leaving = get_not_ready_code(peer) in (NotReadyCode.STOPPING, NotReadyCode.PREEMPTED)
+            if peer.status is not PeerStatus.ALIVE or is_leaving:
                 return
             demands = [demand for demand in demands if self._state.now_ms - demand.since_ms >= READY_TIMEOUT_MS]
         # A quarantine ends by itself, and the failures that caused it are judged as such.

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import cast
 
 from ringrift_cluster.controllers.training.state import collect_training_states_to_retain, map_training_states_to_models
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.deletions import PurgeConfig
+from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.deletion.resources import list_configs_being_purged
 from statemachine.feature_levels import OUTPUT_EXPIRY
 from statemachine.indexes.artifacts import GamesEntry
 from statemachine.models import registry as model_registry
-from statemachine.schema.artifacts import HEURISTIC, RECORDS, RECOVERED, TRAINING_STATE, Artifact
+from statemachine.origins import get_artifact_origin
+from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Training
@@ -35,14 +36,8 @@ MIN_RECOVERED_LIFETIME_MS = 600_000
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
 KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING_STATE})
 
-#: Matches the names of the jobs that controllers create. An artifact keeps its job's name after the job is deleted.
-_PIPELINE_JOB_PATTERN = (
-    r"(?:training-{key}-g\d+-\d+(?:-(?P<step>.+))?"
-    r"|(?:selfplay|initial)-{key}-\d+"
-    r"|(?:gauntlet|watch|rating|validation)-{key}-(?:g\d+-)?[0-9a-f]{{8,}}(?:-.+)?"
-    r"|audit/[0-9a-f]{{24}}"
-    r")\.\d+"
-)
+#: The purposes of the work items whose intermediate outputs and by-products expire.
+_EXPIRING_PURPOSES = LOOP_PURPOSES | {Purpose.AUDIT, Purpose.CALIBRATION}
 
 #: Aliases for speed: each enum member lookup costs a Python call, and a config has thousands of models.
 _REJECTED, _CANDIDATE, _FORMER = ModelStatus.REJECTED, ModelStatus.CANDIDATE, ModelStatus.FORMER
@@ -84,7 +79,7 @@ def _is_recently_recovered_artifact(state: State, artifact: Artifact) -> bool:
     if state.now_ms >= artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS:
         return False
     if artifact.job:
-        return artifact.job.startswith(RECOVERED)
+        return generated_ids.is_recovered(artifact)
     # A recovered import looks like any import, but its node reports orphans until it has seen the file listed.
     return not state.index.with_orphans.isdisjoint(artifact.holders)
 
@@ -250,7 +245,6 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
 def _find_expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
     """Yield the expired outputs that one stage passes to the next, and by-products of other pipeline jobs."""
     artifacts, jobs = state.artifacts, state.jobs
-    match_job = re.compile(_PIPELINE_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     model_jobs = {artifacts[digest].job for _, digest in state.index.artifacts.get(("model", key), ())}
     contenders = (queries.champion_digest(state, key), *queries.candidate_digests(state, key))
     training_items = {state.models[digest].work for digest in contenders if digest}
@@ -262,21 +256,21 @@ def _find_expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterato
         if kind == RECORDS and job and job not in jobs:
             yield digest, "the work item that produced these records has been deleted"
             continue
-        match = match_job(job)
-        if match is None or checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
+        origin = get_artifact_origin(artifacts[digest])
+        # A recovered file has no job, so that it stays although its item is gone.
+        if not job or origin.purpose not in _EXPIRING_PURPOSES:
             continue
-        step = match["step"]
-        work_name, _, _ = job.rpartition(".")
-        work = state.work.get(work_name)
-        is_by_product = step is None and (work is None or not chains.has_later_stage(state, work))
+        if checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
+            continue
+        work = state.work.get(jobs[job].work) if job in jobs else None
+        is_by_product = not origin.stage and (work is None or not chains.has_later_stage(state, work))
         if is_by_product:
             if job not in jobs and job not in model_jobs:
                 yield digest, "the work item that produced this by-product has been deleted"
             continue
         # Recent outputs are kept for `work retry`, `models pin` and `models reproduce`, as long as their work items
         # exist, because these commands need both.
-        is_newest = newest_jobs.setdefault(step or "training", job) == job
-        training_name = job[: match.start("step") - 1] if step else work_name
-        is_recent = is_newest or training_name in training_items
+        is_newest = newest_jobs.setdefault(origin.stage, job) == job
+        is_recent = is_newest or origin.group in training_items
         if job not in jobs or not is_recent:
             yield digest, "no training job needs this intermediate output any more"

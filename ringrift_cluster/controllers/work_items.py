@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, count, islice
+from typing import NamedTuple
 
 from msgspec import structs
 
 from executors.jobs.templates import derive_seed_from_id
+from statemachine import generated_ids
 from statemachine.cluster.tombstones import find_config_tombstone
-from statemachine.commands.work import AddWork, AddWork2
+from statemachine.commands import Command
+from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.feature_levels import RETRY_AFTER_CHANGE
+from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
-from statemachine.types import Input, Take
+from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import availability
 
 #: Delay before a permanently failed work item is queued again under the next number.
@@ -28,7 +31,13 @@ LOST_INPUT_REASON = "no node has one of its input files any more"
 
 #: Each deletion of a config moves the numbers of its items up by this much.
 NUMBERS_PER_DELETION = 1_000
-_STEM_PATTERN = re.compile(r"initial-(.+)|training-(.+)-g\d+")
+
+
+class ItemSeries(NamedTuple):
+    """Work items that repeat or continue each other. Their IDs consist of a stem and a number."""
+
+    stem: str
+    first_number: int = 0
 
 
 def is_artifact_lost(state: State, digest: str) -> bool:
@@ -99,44 +108,65 @@ def describe_failed_dependency(state: State, item: Work) -> str:
     return ""
 
 
-def list_numbered_items_and_next_names(
-    state: State, stem: str, more: int = 1, end: str = ""
-) -> tuple[list[Work], list[str]]:
-    """Return the existing work items named `{stem}-{number}{end}`, oldest first, and the next `more` names."""
-    items: list[Work] = []
-    number = _choose_first_item_number(state, stem)
-    while (item := state.work.get(f"{stem}-{number}{end}")) is not None:
-        items.append(item)
-        number += 1
-    return items, [f"{stem}-{number + offset}{end}" for offset in range(more)]
+def cancel_item_with_lost_input(state: State, item: Work) -> Command:
+    return add_reason_code(state.cluster, CancelWork(item.work, LOST_INPUT_REASON), ReasonCode.LOST_INPUT)
 
 
-def _choose_first_item_number(state: State, stem: str) -> int:
-    """Return 0, unless the stem is that of a training or initial item of a config whose name was deleted before.
+def build_initial_series(state: State, key: str) -> ItemSeries:
+    return ItemSeries(generated_ids.build_initial_stem(key), _choose_first_item_number(state, key))
+
+
+def build_training_series(state: State, key: str) -> ItemSeries:
+    """Return the series of the training items that may produce a config's next generation."""
+    stem = generated_ids.build_training_stem(key, get_next_generation(state, key))
+    return ItemSeries(stem, _choose_first_item_number(state, key))
+
+
+def get_next_generation(state: State, key: str) -> int:
+    totals = state.totals.get(key)
+    return totals.generations + 1 if totals else 1
+
+
+def _choose_first_item_number(state: State, key: str) -> int:
+    """Return 0, unless a config of this name was deleted before.
 
     Nodes keep checkpoint directories by work item ID, and seeds are derived from it, so the IDs must not repeat.
     """
-    match = _STEM_PATTERN.fullmatch(stem) if state.tombstones else None
-    tombstone = find_config_tombstone(state, match[1] or match[2]) if match else None
+    tombstone = find_config_tombstone(state, key) if state.tombstones else None
     return tombstone.count * NUMBERS_PER_DELETION if tombstone else 0
 
 
-def choose_next_item_name(state: State, stem: str) -> str | None:
-    """Return the name for the next work item: `stem` followed by the next unused number.
+def list_numbered_items_and_next_names(state: State, series: ItemSeries, more: int = 1) -> tuple[list[Work], list[str]]:
+    """Return the existing work items of a series, oldest first, and the next `more` names."""
+    numbered_ids = (generated_ids.build_numbered_id(series.stem, number) for number in count(series.first_number))
+    names = (generated_ids.skip_taken_id(name, state.work) for name in numbered_ids)
+    items: list[Work] = []
+    while (name := next(names)) in state.work:
+        items.append(state.work[name])
+    return items, list(islice(chain([name], names), max(more, 0)))
+
+
+def choose_next_item_name(state: State, series: ItemSeries) -> str | None:
+    """Return the name for the next work item of a series.
 
     Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
-    of a failure. An item that was cancelled because of a lost input is replaced immediately, since the next item reads
-    available files.
+    of a failure. An item that was cancelled because of its inputs is replaced immediately, since the next item reads
+    other files.
     """
-    items, (name,) = list_numbered_items_and_next_names(state, stem)
+    items, (name,) = list_numbered_items_and_next_names(state, series)
     if not items:
         return name
     previous = items[-1]
-    if previous.status is WorkStatus.CANCELLED and previous.reason == LOST_INPUT_REASON:
+    if get_item_reason_code(previous) in (ReasonCode.LOST_INPUT, ReasonCode.OUTDATED_INPUT):
         return name
     if previous.status in OPEN_WORK or state.now_ms < compute_retry_time_ms(state, previous):
         return None
     return name
+
+
+def count_items_of_series(state: State, series: ItemSeries) -> int:
+    items, _ = list_numbered_items_and_next_names(state, series)
+    return len(items)
 
 
 def compute_retry_time_ms(state: State, item: Work) -> int:
@@ -215,9 +245,7 @@ def build_stage_item(
 
 def add_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:
     """Return the work item with additional inputs that other items produce, and with dependencies on those items."""
-    existing_takes = command.takes if isinstance(command, AddWork2) else ()
+    item = command if isinstance(command, AddWork2) else AddWork2(**structs.asdict(command))
     producers = [take.work for take in takes]
-    fields = structs.asdict(command)
-    fields["depends_on"] = tuple(dict.fromkeys([*command.depends_on, *producers]))
-    fields["takes"] = (*existing_takes, *takes)
-    return AddWork2(**fields)
+    depends_on = tuple(dict.fromkeys([*item.depends_on, *producers]))
+    return structs.replace(item, depends_on=depends_on, takes=(*item.takes, *takes))

@@ -243,8 +243,8 @@ class _DemoSession:
             if snapshot is not None:
                 self._snapshot = snapshot
                 pending_evaluations = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
-                is_rating = any(j["work"].startswith("rating-") for j in snapshot.jobs)
-                if loop.time() - started_s > 4 * POLL_INTERVAL_S and not is_rating and not pending_evaluations:
+                is_evaluating = any(job["work_type"] == "evaluation" for job in snapshot.jobs)
+                if loop.time() - started_s > 4 * POLL_INTERVAL_S and not is_evaluating and not pending_evaluations:
                     return
             await self._sleep_unless_stopped(POLL_INTERVAL_S)
 

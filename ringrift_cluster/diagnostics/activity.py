@@ -18,10 +18,12 @@ from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gaun
 from statemachine import queries
 from statemachine.alarms.error_lines import summarize_item_error
 from statemachine.alarms.failing import MAX_SCANNED_FAILURES, find_selfplay_failures
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation import sprt
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.jobs.retries import BLAMELESS
+from statemachine.origins import get_item_origin
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -148,7 +150,7 @@ def list_failed_model_items(state: State, key: str, config: GameConfig) -> list[
         newest_first = islice(reversed(state.index.failed.get((stage, key), ())), MAX_SCANNED_FAILURES)
         for _, name in takewhile(lambda entry: entry[0] > since_ms, newest_first):
             # Items that users have submitted do not block the pipeline.
-            if name.startswith((f"training-{key}-", f"initial-{key}-")):
+            if get_item_origin(state.work[name]).purpose in (Purpose.TRAINING, Purpose.INITIAL):
                 failed_items.append(state.work[name])
     return failed_items
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
-from ringrift_cluster.controllers.work_items import list_numbered_items_and_next_names
+from ringrift_cluster.controllers.work_items import build_training_series, list_numbered_items_and_next_names
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
+from statemachine.commands.origins import Purpose
+from statemachine.origins import get_model_origin
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -22,10 +24,7 @@ def find_latest_failed_training_item(state: State, key: str) -> Work | None:
 
     Return None if there is no such item, or if one of its input files has since been removed.
     """
-    totals = state.totals.get(key)
-    training_items, _ = list_numbered_items_and_next_names(
-        state, f"training-{key}-g{(totals.generations if totals else 0) + 1}"
-    )
+    training_items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
     # The newest training item may be a retry that is still running, so also check its predecessor.
     for training in reversed(training_items[-2:]):
         chain = list_training_and_preprocessing_items(state, training)
@@ -69,7 +68,7 @@ def _get_last_training_sequence_number(state: State, key: str) -> int:
     """Return the sequence number at which the config's last successful training job selected its files, or 0."""
     for _, digest in reversed(state.index.models.get(key, ())):
         model = state.models[digest]
-        if model.work.startswith(f"training-{key}-"):
+        if get_model_origin(state.artifacts, model).purpose is Purpose.TRAINING:
             work = state.work.get(model.work)
             return work.seq if work is not None else model.seq
     return 0

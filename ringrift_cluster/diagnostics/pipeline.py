@@ -7,9 +7,14 @@ from bisect import bisect_left
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.branches import describe_settings_conflict
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
-from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.controllers.training.train import choose_stage_id, find_unfinished_training_item
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
-from ringrift_cluster.controllers.work_items import compute_retry_time_ms, list_numbered_items_and_next_names
+from ringrift_cluster.controllers.work_items import (
+    build_initial_series,
+    build_training_series,
+    compute_retry_time_ms,
+    list_numbered_items_and_next_names,
+)
 from ringrift_cluster.diagnostics import bad_games
 from ringrift_cluster.diagnostics.config_advice import describe_config_change
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
@@ -144,12 +149,11 @@ def build_low_gating_game_limit_warning(state: State, key: str, config: GameConf
 
 def _describe_pending_retry(state: State, key: str, name: str) -> str:
     """Describe the failure of a stage's last item if the item will be retried, or return an empty string."""
-    totals = state.totals.get(key)
-    generations = totals.generations if totals else 0
-    stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{generations + 1}"
-    end = "" if name in ("initial", "training") else f"-{name}"
-    items, _ = list_numbered_items_and_next_names(state, stem, end=end)
+    series = build_initial_series(state, key) if name == "initial" else build_training_series(state, key)
+    items, _ = list_numbered_items_and_next_names(state, series)
     last = items[-1] if items else None
+    if last is not None and name not in ("initial", "training"):
+        last = state.work.get(choose_stage_id(state, last.work, name))
     if last is None or last.status is WorkStatus.COMPLETED or not compute_retry_time_ms(state, last):
         return ""
     failed = bad_games.find_latest_failed_training_item(state, key) if last.status is WorkStatus.FAILED else None

@@ -7,8 +7,10 @@ from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.reruns import RerunFile, RerunSpec
 from statemachine.accounting.speeds import copy_item_with_job_params
+from statemachine.commands.origins import STAGE_PURPOSES
 from statemachine.errors import Code
 from statemachine.feature_levels import CHECKPOINT_FALLBACK, RETRY_AFTER_CHANGE
+from statemachine.origins import get_item_origin
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.projects import ProjectVersion
@@ -124,9 +126,7 @@ def _explain_why_no_retry_is_needed(state: State, item: Work) -> str:
     if spec.gauntlet:
         return f"the test {spec.gauntlet} replaces its failed items, but keeps the code with which it started"
     config = state.config(spec.config)
-    is_pipeline_item = item.work.startswith(
-        tuple(f"{kind}-{spec.config}-" for kind in ("initial", "selfplay", "training"))
-    )
+    is_pipeline_item = get_item_origin(item).purpose in STAGE_PURPOSES
     if config is not None and config.enabled and is_pipeline_item and state.cluster.supports(RETRY_AFTER_CHANGE):
         return f"{spec.config} queues its {spec.work_type} stage again after a delay, or as soon as its code changes"
     return ""

@@ -19,6 +19,7 @@ from statemachine import queries
 from statemachine.alarms.error_lines import find_last_job, summarize_error
 from statemachine.jobs.retries import BLAMELESS
 from statemachine.models.training_states import find_reason_training_must_wait
+from statemachine.origins import is_pipeline_item
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
@@ -26,7 +27,6 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.work.eligibility import is_pipeline_item
 from statemachine.work.gang_members import find_member_that_failed_gang
 
 #: Number of a stage's running items, and of its queued items, that are checked for a failed attempt.

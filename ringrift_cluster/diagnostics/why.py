@@ -35,6 +35,7 @@ from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.indexes.deadlines import lease_end_ms
+from statemachine.origins import is_pipeline_item
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -47,7 +48,6 @@ from statemachine.work.eligibility import (
     find_item_obstacle,
     find_node_obstacle,
     find_unavailable_input_obstacle,
-    is_pipeline_item,
 )
 from statemachine.work.project_versions import describe_build_job_waits_for
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory

@@ -9,7 +9,8 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict, astuple
 
 from executors.storage.metadata import OrphanedCopy
-from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2
+from statemachine.commands.origins import RowOrigin
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, RegisterOrphan3
 from statemachine.types import Digest, Id
 
 #: Maximum number of files per request.
@@ -38,10 +39,14 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
     files: Annotated[list[RegisterOrphan], Meta(min_length=1, max_length=PAGE_FILES)]
     #: The origins of the files, by digest. Requires feature level 5.
     origins: Annotated[dict[str, Origin], Meta(max_length=PAGE_FILES)] = {}
+    #: Who created the files, by digest. Requires feature level 6.
+    row_origins: Annotated[dict[str, RowOrigin], Meta(max_length=PAGE_FILES)] = {}
 
     def __post_init__(self) -> None:
         if unknown := sorted(self.origins.keys() - {file.digest for file in self.files}):
             raise ValueError(f"`origins` has the digest {unknown[0][:64]!r}, which is not in `files`")
+        if unknown := sorted(self.row_origins.keys() - self.origins.keys()):
+            raise ValueError(f"`row_origins` has the digest {unknown[0][:64]!r}, which is not in `origins`")
 
     @classmethod
     def from_commands(cls, commands: Sequence[RegisterOrphan]) -> OrphanRegistration:
@@ -49,13 +54,20 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
         field_count = len(RegisterOrphan.__struct_fields__)
         files = [RegisterOrphan(*astuple(command)[:field_count]) for command in commands]
         origins = {command.digest: command.origin for command in commands if isinstance(command, RegisterOrphan2)}
-        return cls(files, origins)
+        newest_commands = (command for command in commands if isinstance(command, RegisterOrphan3))
+        row_origins = {command.digest: command.row_origin for command in newest_commands if command.row_origin}
+        return cls(files, origins, row_origins)
 
     def to_commands(self) -> list[RegisterOrphan]:
-        return [
-            RegisterOrphan2(**asdict(file), origin=self.origins[file.digest]) if file.digest in self.origins else file
-            for file in self.files
-        ]
+        return [self._build_command(file) for file in self.files]
+
+    def _build_command(self, file: RegisterOrphan) -> RegisterOrphan:
+        origin, row_origin = self.origins.get(file.digest), self.row_origins.get(file.digest)
+        if origin is None:
+            return file
+        if row_origin is None:
+            return RegisterOrphan2(**asdict(file), origin=origin)
+        return RegisterOrphan3(**asdict(file), origin=origin, row_origin=row_origin)
 
 
 class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):

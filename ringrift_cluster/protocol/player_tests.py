@@ -13,12 +13,14 @@ from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.gauntlets import GauntletList, Statistic
 from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.sprt import SprtStatus
+from statemachine.commands.origins import Purpose
+from statemachine.origins import get_test_origin
+from statemachine.reasons import get_test_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.plans import PlanStatus
 from statemachine.tallies import wins_draws_losses
+from statemachine.types import ReasonCode
 
-#: The ID of every regression test starts with this text.
-REGRESSION_TEST_PREFIX = "watch-"
 #: The note of a gating test that an operator has cancelled starts with this text.
 CANCELLED_NOTE = "cancelled"
 
@@ -174,15 +176,14 @@ class PlayerTestChoices(Struct, frozen=True, kw_only=True):
 
 
 def classify_gauntlet_kind(gauntlet: Gauntlet) -> PlayerTestKind:
-    is_regression_test = gauntlet.spec.gauntlet.startswith(REGRESSION_TEST_PREFIX)
+    is_regression_test = get_test_origin(gauntlet).purpose is Purpose.REGRESSION_CHECK
     return PlayerTestKind.REGRESSION if is_regression_test else PlayerTestKind.GATING
 
 
 def classify_gauntlet_result(gauntlet: Gauntlet) -> PlayerTestResult:
     if gauntlet.review and gauntlet.review.is_status_withdrawn:
         return PlayerTestResult.INCONCLUSIVE
-    note = gauntlet.evidence.note if gauntlet.evidence else ""
-    if gauntlet.status is GauntletStatus.ABANDONED and note.startswith(CANCELLED_NOTE):
+    if gauntlet.status is GauntletStatus.ABANDONED and get_test_reason_code(gauntlet) is ReasonCode.CANCELLED:
         return PlayerTestResult.CANCELLED
     return {
         GauntletStatus.RUNNING: PlayerTestResult.RUNNING,

@@ -428,7 +428,7 @@ _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
 _BASE_LEVEL_TYPES = frozenset(kind for kind in COMMAND_TYPES if kind.required_level == BASE_LEVEL)
 #: Command types that skip validation. Only the Raft layer may append `ConfigureVoters`, and `JoinPeer` registers a node
-#: whose release must be checked. The wrappers `IdempotentCommand` and `SignedCommand` are always validated.
+#: whose release must be checked. Wrapped commands are always validated.
 _UNCHECKED_TYPES = _BASE_LEVEL_TYPES - {ConfigureVoters, JoinPeer}
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from enum import IntEnum
 
 from ringrift_cluster.scheduler.evaluation_nodes import has_job_on_other_node
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation.reviews import get_review
-from statemachine.evaluation.validations import CALIBRATION_PREFIX, list_validation_items_and_next_name
+from statemachine.models.baseline_checks import list_validation_items_and_next_name
+from statemachine.origins import get_test_origin, has_purpose
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.populations import ROUND
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.state import State
 from statemachine.work.window import totals_with_shared_games
@@ -47,15 +48,14 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
         return CriticalPathRank.NOTHING
     if spec.config in state.index.growth_parents:
         return CriticalPathRank.TRAINING  # A growth attempt competes like the self-play whose place it takes.
-    population, _, _ = spec.gauntlet.rpartition(ROUND)
-    if population in state.populations:
+    plan = state.plans.get(spec.gauntlet)
+    if plan is not None and get_test_origin(plan).group in state.populations:
         return CriticalPathRank.VERDICT
-    if spec.work_type == "evaluation" and spec.gauntlet not in state.plans:
+    if spec.work_type == "evaluation" and plan is None:
         if _blocks_gating_decision(state, item, config.gate.cap_games):
             return CriticalPathRank.VERDICT
         return CriticalPathRank.RATING
-    if item.work.startswith(f"training-{spec.config}-"):
-        # This also matches preprocessing items, whose names start with the name of their training item.
+    if has_purpose(item, Purpose.TRAINING):
         return CriticalPathRank.MODEL
     if spec.work_type == "initial":
         return CriticalPathRank.TRAINING
@@ -79,7 +79,7 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
         model = state.models.get(source.digest)
         if model is not None and model.status is ModelStatus.CANDIDATE:
             return True
-    return item.work.startswith(CALIBRATION_PREFIX)
+    return has_purpose(item, Purpose.CALIBRATION)
 
 
 def _waits_for_first_job_on_other_node(state: State, gauntlet: Gauntlet) -> bool:

@@ -23,9 +23,11 @@ from statemachine.evaluation.validations import iter_candidates_with_failed_eval
 from statemachine.models.names import format_model_name
 from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.gauntlets import GauntletStatus
-from statemachine.schema.peers import OWNER_HOURS_PREFIX, PREEMPTED, STOPPING, Peer
+from statemachine.schema.peers import Peer
 from statemachine.state import State
+from statemachine.types import NotReadyCode
 from statemachine.work.availability import REACHABLE, is_artifact_unavailable
 
 #: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
@@ -86,8 +88,8 @@ def _unready_node_alarms(state: State) -> Iterator[Alarm]:
 
 
 def _is_node_intentionally_unready(peer: Peer) -> bool:
-    reason = peer.facts.not_ready
-    return reason.startswith((OWNER_HOURS_PREFIX, STOPPING)) or bool(peer.ephemeral and reason.startswith(PREEMPTED))
+    code = get_not_ready_code(peer)
+    return bool(peer.ephemeral) if code is NotReadyCode.PREEMPTED else code is not NotReadyCode.OTHER
 
 
 def _failed_gating_alarms(state: State) -> Iterator[Alarm]:

@@ -9,11 +9,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from statemachine.alarms.error_lines import summarize_item_error
+from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import CLEARED_FAILURES
+from statemachine.origins import has_purpose
 from statemachine.query_results import Alarm
+from statemachine.reasons import get_test_reason_code
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.types import ReasonCode
 
 KIND = "dead_letters"
 #: Maximum number of stages with their own alert. One more alert counts the items of the others.
@@ -50,17 +54,17 @@ def _is_work_no_longer_needed(state: State, item: Work) -> bool:
     spec = item.spec
     test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)
     if test is not None:
-        if isinstance(test, Gauntlet) and test.evidence is not None and test.evidence.note.startswith("cancelled"):
+        if isinstance(test, Gauntlet) and get_test_reason_code(test) is ReasonCode.CANCELLED:
             return True
         # A test is abandoned because of these failures, which the user has yet to learn about.
         return test.status not in ("running", "abandoned")
     branch = state.branches.get(spec.config)
     if branch is not None and branch.finished_at_ms >= item.created_at_ms:
         return True
-    if item.work.startswith(f"initial-{spec.config}-"):
+    if has_purpose(item, Purpose.INITIAL):
         return spec.config in state.index.champions
     config = state.config(spec.config)
-    is_in_training_chain = item.work.startswith(f"training-{spec.config}-")
+    is_in_training_chain = has_purpose(item, Purpose.TRAINING)
     return is_in_training_chain and config is not None and spec.work_type not in config.stages
 
 

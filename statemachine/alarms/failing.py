@@ -13,6 +13,8 @@ from msgspec.structs import replace
 
 from statemachine.alarms.error_lines import summarize_item_error
 from statemachine.alarms.failed_work import format_next_commands
+from statemachine.commands.origins import Purpose
+from statemachine.origins import has_purpose
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -54,7 +56,7 @@ def find_selfplay_failures(state: State, config: str) -> SelfplayFailures | None
     newest = islice(reversed(state.index.failed.get(("selfplay", config), ())), MAX_SCANNED_FAILURES)
     items = [state.work[name] for _, name in takewhile(lambda entry: entry[0] > since_ms, newest)]
     # Count only the items that the pipeline queued, not those that users submitted.
-    failed_items = [item for item in items if item.work.startswith(f"selfplay-{config}-")]
+    failed_items = [item for item in items if has_purpose(item, Purpose.SELFPLAY)]
     if len(failed_items) < MIN_CONSECUTIVE_FAILURES:
         return None
     return SelfplayFailures(

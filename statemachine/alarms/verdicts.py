@@ -11,13 +11,13 @@ from statemachine.evaluation.node_comparison import count_faults
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names, get_review, get_test_name, is_test_running
 from statemachine.models.names import format_model_name
 from statemachine.models.registry import find_gauntlet_that_promoted_model
+from statemachine.origins import is_pipeline_test
 from statemachine.query_results import Alarm
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.state import State
 from statemachine.tallies import sum_node_results, total_games
 from statemachine.types import AB_TEST_FORMATS, HoldKind
-from statemachine.work.eligibility import is_pipeline_name
 
 #: How long an alert outlasts its test. A gating match can end before anyone has seen the alert.
 RECENT_MS = 86_400_000
@@ -109,7 +109,7 @@ def _postponed_verdict_alarms(state: State, tests: list[TwoPlayerTest]) -> Itera
     holds = []
     for test in filter(is_test_running, tests):
         hold = get_review(test).hold
-        is_paused = test.spec.config in state.paused_configs and is_pipeline_name(get_test_name(test), test.spec.config)
+        is_paused = test.spec.config in state.paused_configs and is_pipeline_test(test)
         if hold is None or is_paused:
             continue
         has_long_waited = state.now_ms >= hold.since_ms + LONG_HOLD_MS and not _has_recent_match(state, test)

@@ -13,9 +13,11 @@ from zlib import crc32
 
 from msgspec import Struct
 
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, Artifact
-from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import State
+from statemachine.types import NotReadyCode
 
 #: Time allowed for a node to copy its files before an alert is raised or games are discarded to stay within budget.
 COPY_MS = 600_000
@@ -51,7 +53,7 @@ def leaving_nodes(state: State) -> set[str]:
     return {
         name
         for name, peer in state.peers.items()
-        if peer.ephemeral or peer.draining or name in terminating or peer.facts.not_ready.startswith(PREEMPTED)
+        if peer.ephemeral or peer.draining or name in terminating or get_not_ready_code(peer) is NotReadyCode.PREEMPTED
     }
 
 

@@ -10,7 +10,14 @@ from statemachine.artifacts import registry as artifact_registry
 from statemachine.cluster import tombstones
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.models import KeepModel, PromoteModel
-from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
+from statemachine.commands.orphans import (
+    Origin,
+    RegisterOrphan,
+    RegisterOrphan2,
+    RegisterOrphan3,
+    ReportOrphanedStates,
+    ReportOrphans,
+)
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import ORPHAN_ORIGINS
 from statemachine.models import registry as model_registry
@@ -55,6 +62,7 @@ def mark_nodes_as_owing_orphan_reports(txn: Txn) -> None:
 
 @handles(RegisterOrphan)
 @handles(RegisterOrphan2)
+@handles(RegisterOrphan3)
 def register_orphaned_file(txn: Txn, cmd: RegisterOrphan) -> bool:
     """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows
@@ -88,6 +96,7 @@ def _create_artifact_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origi
             name=cmd.name,
             parent=cmd.parent,
             version=cmd.version or UNSET,
+            origin=(cmd.row_origin or UNSET) if isinstance(cmd, RegisterOrphan3) else UNSET,
         ),
     )
     txn.emit("ArtifactRegistered", cmd.digest, type=kind, peer=cmd.holders[0])

@@ -20,6 +20,7 @@ from statemachine.commands.artifacts import (
     ReportCorruptCopy,
     RequestSync,
 )
+from statemachine.commands.origins import Purpose
 from statemachine.commands.searches import StartOptionSearch
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
@@ -54,7 +55,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
         # A stage has passed on its input unchanged. The file must now be replicated and retained like a model.
         txn.artifacts.delete(output.digest)
         existing = replace(existing, job=job.job, fence=job.fence, name=output.path, parent=model)
-        existing = replace(existing, kind=kind, config=work.spec.config, seq=txn.next_seq())
+        existing = replace(existing, kind=kind, config=work.spec.config, seq=txn.next_seq(), origin=work.origin)
         txn.artifacts.put(output.digest, existing)
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
@@ -76,6 +77,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
                 name=output.path,
                 parent=model,
                 version=version or UNSET,
+                origin=work.origin,
             ),
         )
     if is_candidate:
@@ -152,6 +154,7 @@ def register_external_file(txn: Txn, cmd: RegisterArtifact, *, initial: bool = F
             created_at_ms=txn.now_ms,
             counts=cmd.counts,
             holders=(cmd.peer,),
+            origin=txn.build_origin(Purpose.IMPORT),
         ),
     )
     txn.emit("ArtifactRegistered", cmd.digest, type=cmd.artifact_kind, peer=cmd.peer)

@@ -12,6 +12,7 @@ from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
+from statemachine.origins import is_stage_of_training
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.state import State
@@ -55,8 +56,8 @@ def list_training_and_preprocessing_items(state: State, training: Work) -> list[
     """Return a training item and the preprocessing items that prepare its data, last stage first."""
     chain = [training]
     for item in chain:
-        steps = (name for name in item.spec.depends_on if name.startswith(f"{training.work}-"))
-        chain += [state.work[name] for name in steps if name in state.work and state.work[name] not in chain]
+        dependencies = (state.work[name] for name in item.spec.depends_on if name in state.work)
+        chain += [step for step in dependencies if is_stage_of_training(step, training) and step not in chain]
     return chain
 
 

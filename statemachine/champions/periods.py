@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from statemachine.champions.inference import infer_champion_periods
+from statemachine.earlier_levels.champions import infer_champion_periods
 from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.schema.champions import ROLLBACK_CAUSES, ChampionPeriod, PeriodCause, champion_period_key
 from statemachine.schema.figures import Spent

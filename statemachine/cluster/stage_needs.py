@@ -12,6 +12,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from statemachine.feature_levels import ITEMS_FOLLOW_STAGE_NEEDS
+from statemachine.origins import is_stage_item
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.work import Work
 from statemachine.settings import codec as settings_codec
@@ -69,6 +70,5 @@ def update_needs_of_retried_item(txn: Txn, item: Work) -> None:
     stage = config.stages.get(spec.work_type) if config else None
     if stage is None or stage.template != spec.template or not txn.cluster.supports(ITEMS_FOLLOW_STAGE_NEEDS):
         return
-    # The stages before and after training are named after their training item.
-    if item.work.startswith((f"{spec.work_type}-{spec.config}-", f"training-{spec.config}-")) and not spec.gauntlet:
+    if is_stage_item(item):
         txn.work.change(item.work, spec=replace(spec, needs=stage.needs))

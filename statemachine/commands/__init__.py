@@ -6,6 +6,7 @@ declares its feature level and token scope (see `BaseCommand`), and its transiti
 - A kind is never removed and never changes its meaning. A new meaning needs a new, numbered kind (`work.add.2`).
 - A field with a default may be appended until the kind's feature level is released. After that, a new field (even in a
   nested value) needs a new kind at a new level, because older releases cannot decode unknown fields.
+  The exception is `AddWork4`, whose fields declare their own levels.
 - Values are integers and strings, so that no result depends on floating-point behaviour. The proposer determines any
   value that needs a clock or randomness.
 """
@@ -35,6 +36,7 @@ from statemachine.commands import (  # noqa: F401
     jobs,
     matches,
     models,
+    origins,
     orphans,
     peers,
     plans,
@@ -45,10 +47,12 @@ from statemachine.commands import (  # noqa: F401
     work,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand, CommandStruct
+from statemachine.commands.origins import RowOrigin
 from statemachine.commands.searches import StartSearch
-from statemachine.commands.work import AddWork
-from statemachine.feature_levels import GANGS
+from statemachine.commands.work import AddWork, AddWork4
+from statemachine.feature_levels import GANGS, ORIGINS
 from statemachine.types import Id, Natural, Short
+from statemachine.versioned_structs import compute_level_of_set_fields
 
 T = TypeVar("T")
 
@@ -68,13 +72,20 @@ class SignedCommand(CommandStruct, frozen=True, tag="signed"):
     command: Effect | IdempotentCommand
 
 
+class AttributedCommand(CommandStruct, frozen=True, tag="attributed"):
+    """Run a command, and give this origin to the work items, tests and artifacts that it creates."""
+
+    origin: RowOrigin
+    command: Effect | IdempotentCommand | SignedCommand
+
+
 def _walk_subclasses(parent: type[BaseCommand]) -> Iterator[type[BaseCommand]]:
     for subclass in parent.__subclasses__():
         yield subclass
         yield from _walk_subclasses(subclass)
 
 
-#: All commands except the wrappers `IdempotentCommand` and `SignedCommand`. `Effect` is their union.
+#: All commands except the three wrappers above. `Effect` is their union.
 COMMAND_TYPES = tuple(_walk_subclasses(BaseCommand))
 
 if TYPE_CHECKING:
@@ -82,15 +93,17 @@ if TYPE_CHECKING:
 else:
     __getattr__ = old_names.build_legacy_module_getattr(__name__)
     Effect = reduce(or_, COMMAND_TYPES)
-Command = Effect | IdempotentCommand | SignedCommand
+UnattributedCommand = Effect | IdempotentCommand | SignedCommand
+Command = UnattributedCommand | AttributedCommand
+_WRAPPERS = (IdempotentCommand, SignedCommand, AttributedCommand)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def unwrap_command(command: Command) -> Effect:
-    """Return the command without its `IdempotentCommand` and `SignedCommand` wrappers."""
-    while isinstance(command, IdempotentCommand | SignedCommand):
+    """Return the command without its wrappers."""
+    while isinstance(command, _WRAPPERS):
         command = command.command
     return command
 
@@ -98,9 +111,12 @@ def unwrap_command(command: Command) -> Effect:
 def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
     effect = unwrap_command(command)
+    level = effect.required_level
     if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
-        return GANGS
-    return effect.required_level
+        level = max(level, GANGS)
+    if isinstance(effect, AddWork4):
+        level = max(level, compute_level_of_set_fields(effect))
+    return max(level, ORIGINS) if isinstance(command, AttributedCommand) else level
 
 
 def command_wire_name(command: Command) -> str:

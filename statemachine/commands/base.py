@@ -14,7 +14,7 @@ MAX_COMMAND_BYTES = 256 * 1024
 
 
 class CommandStruct(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, tag_field="kind", gc=False):
-    """The wire format of commands and of their wrappers, `IdempotentCommand` and `SignedCommand`."""
+    """The wire format of commands and of their wrappers, such as `IdempotentCommand`."""
 
 
 class BaseCommand(CommandStruct, frozen=True):

@@ -7,8 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, REPEATABLE_GATING
-from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, Scope, Short
+from statemachine.feature_levels import BASE_LEVEL, REASON_CODES, REPEATABLE_GATING
+from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, ReasonCode, Scope, Short
 
 
 class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
@@ -53,6 +53,16 @@ class ConcludeGauntlet(BaseCommand, frozen=True, tag="gauntlet.conclude"):
     gauntlet: Id
     verdict: Short
     evidence: Evidence
+
+
+class ConcludeGauntlet2(ConcludeGauntlet, frozen=True, tag="gauntlet.conclude.2"):
+    """Version 2 of ConcludeGauntlet, with a code for the note of the evidence."""
+
+    required_level = REASON_CODES
+    required_scope = Scope.ADMIN
+    feature = None
+
+    code: ReasonCode = ReasonCode.OTHER
 
 
 class ResumeGauntlet(BaseCommand, frozen=True, tag="gauntlet.resume"):

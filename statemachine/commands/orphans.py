@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
+from statemachine.commands.origins import RowOrigin
+from statemachine.feature_levels import ORIGINS, ORPHAN_ORIGINS, ORPHAN_REGISTRATION
 from statemachine.schema.models import Derivation, ModelStatus
 from statemachine.types import Counts, Digest, Id, Natural, Scope, Short, Text
 
@@ -73,6 +74,16 @@ class RegisterOrphan2(RegisterOrphan, frozen=True, tag="orphans.register.2"):
     feature = "registering files of another cluster with their origins"
 
     origin: Origin = Origin()
+
+
+class RegisterOrphan3(RegisterOrphan2, frozen=True, tag="orphans.register.3"):
+    """Register a file like `RegisterOrphan2`, and restore the record of who created it."""
+
+    required_level = ORIGINS
+    required_scope = Scope.ADMIN
+    feature = "registering files of another cluster with their creators"
+
+    row_origin: RowOrigin | None = None
 
 
 class ReportOrphanedStates(BaseCommand, frozen=True, tag="orphans.report.states"):

@@ -7,8 +7,21 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS, TEST_CONDITIONS, UNPLAYABLE_TESTS
-from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Scope, Short, Text, Value
+from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS, REASON_CODES, TEST_CONDITIONS, UNPLAYABLE_TESTS
+from statemachine.types import (
+    Count,
+    Format,
+    GauntletId,
+    Id,
+    MatchResult,
+    Params,
+    Priority,
+    ReasonCode,
+    Scope,
+    Short,
+    Text,
+    Value,
+)
 
 #: The largest magnitude of an SPRT bound in normalized Elo.
 MAX_NORMALIZED_ELO = 200
@@ -148,3 +161,13 @@ class EndPlan(BaseCommand, frozen=True, tag="plan.end"):
     winner: Annotated[str, Meta(max_length=128)] = ""
     #: Number of games on which the result of a completed plan is based.
     games: Count = 0
+
+
+class EndPlan2(EndPlan, frozen=True, tag="plan.end.2"):
+    """Version 2 of EndPlan, with which a controller stores a code for its reason."""
+
+    required_level = REASON_CODES
+    required_scope = Scope.ADMIN
+    feature = "a reason code"
+
+    code: ReasonCode = ReasonCode.OTHER

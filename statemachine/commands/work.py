@@ -7,8 +7,31 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, CLEARED_FAILURES, COMMAND_RUNS, LARGE_TRAINING_WINDOWS
-from statemachine.types import NAME, Id, Input, Natural, Needs, Params, Priority, Ref, Scope, Short, Take, WorkId
+from statemachine.commands.origins import RowOrigin
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    CHAINED_WORK,
+    CLEARED_FAILURES,
+    COMMAND_RUNS,
+    LARGE_TRAINING_WINDOWS,
+    ORIGINS,
+    REASON_CODES,
+)
+from statemachine.types import (
+    NAME,
+    Id,
+    Input,
+    Natural,
+    Needs,
+    Params,
+    Priority,
+    ReasonCode,
+    Ref,
+    Scope,
+    Short,
+    Take,
+    WorkId,
+)
 
 
 class AddWork(BaseCommand, frozen=True, tag="work.add"):
@@ -75,6 +98,22 @@ class AddWork3(AddWork, frozen=True, tag="work.add.3"):
     window_games: Annotated[int, Meta(ge=1)] = 1
 
 
+class AddWork4(AddWork2, frozen=True, tag="work.add.4"):
+    """The final version of AddWork, with all optional fields.
+
+    Declare a new field with `SinceLevel` and a default. The command requires that level only if the field is set.
+    """
+
+    required_level = ORIGINS
+    required_scope = Scope.SUBMIT
+    feature = None
+
+    #: The size of the training window, as in `AddWork3`. If 0, the item reads no window. Requires the scope `admin`.
+    window_games: Natural = 0
+    #: Only a controller sets the origin. The node that receives a request wraps the command in `AttributedCommand`.
+    origin: RowOrigin | None = None
+
+
 #: Shorter than a WorkId, because the name of the item's template is derived from it.
 CommandId = Annotated[str, Meta(min_length=1, max_length=56, pattern=NAME)]
 Argv = Annotated[tuple[Annotated[str, Meta(max_length=65_536)], ...], Meta(min_length=1, max_length=4096)]
@@ -139,6 +178,16 @@ class CancelWork(BaseCommand, frozen=True, tag="work.cancel"):
 
     work: Ref
     reason: Short = ""
+
+
+class CancelWork2(CancelWork, frozen=True, tag="work.cancel.2"):
+    """Version 2 of CancelWork, with which a controller stores a code for its reason."""
+
+    required_level = REASON_CODES
+    required_scope = Scope.ADMIN
+    feature = None
+
+    code: ReasonCode = ReasonCode.OTHER
 
 
 class DismissFailures(BaseCommand, frozen=True, tag="work.dismiss"):

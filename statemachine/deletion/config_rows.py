@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from statemachine.origins import is_item_of_search
 from statemachine.schema.artifacts import HEURISTIC, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK, Work
@@ -56,11 +57,11 @@ def collect_config_rows(state: State, config: str) -> ConfigRows:
         name for name, row in state.searches.items() if row.spec.evaluation and row.spec.evaluation.config in family
     ]
     # The items of a search's optimizer have no config.
-    search_prefixes = tuple(f"search/{name}/" for name in searches)
     items = {
         name: item
         for name, item in state.work.items()
-        if item.spec.config in family or (not item.spec.config and name.startswith(search_prefixes))
+        if item.spec.config in family
+        or (not item.spec.config and any(is_item_of_search(item, search) for search in searches))
     }
     active_jobs = (state.jobs[name] for job_ids in state.index.live_jobs.values() for name in job_ids)
     referenced = _collect_digests_referenced_elsewhere(state, family, items)

@@ -9,13 +9,13 @@ from statemachine.deletion import plans
 from statemachine.deletion.config_rows import ConfigRows
 from statemachine.deletion.plans import DeletedContents, DeletionPlan, Dependency, DependencyKind
 from statemachine.errors import Code, Refused
+from statemachine.origins import is_controller_item, is_item_of_search
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.configs import ConfigControl
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.searches import SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import State
-from statemachine.work.deleted_resources import is_controller_item
 
 
 def plan_config_deletion(state: State, rows: ConfigRows, *, stop: bool, at_ms: int) -> DeletionPlan:
@@ -26,9 +26,7 @@ def plan_config_deletion(state: State, rows: ConfigRows, *, stop: bool, at_ms: i
     _refuse_unknown_config(state, name, contents)
     config = state.config(name)
     control = state.config_controls.get(name) or ConfigControl(name)
-    has_pipeline = (config is not None and config.enabled) or any(
-        is_controller_item(item.spec) for item in rows.open_items
-    )
+    has_pipeline = (config is not None and config.enabled) or any(is_controller_item(item) for item in rows.open_items)
     is_running = bool(rows.active_jobs) or (has_pipeline and not control.paused)
     obstacles = [*_find_running_experiments(state, rows), *_find_open_items(state, rows), *_find_models(state, rows)]
     if is_running and not stop:
@@ -75,7 +73,7 @@ def _count_contents(state: State, rows: ConfigRows) -> DeletedContents:
 
 def _list_user_additions(state: State, rows: ConfigRows) -> list[list[str]]:
     """Return what users have added to a config. The output of the pipeline is omitted, because it keeps growing."""
-    items = [name for name, item in rows.items.items() if not is_controller_item(item.spec)]
+    items = [name for name, item in rows.items.items() if not is_controller_item(item)]
     # External workers also upload their games, but without a name.
     uploads = [file.digest for file in rows.files if not file.job and (file.kind != "games" or file.name)]
     configs = _list_names_without_growth_attempts(state, rows)
@@ -104,9 +102,8 @@ def _find_running_experiments(state: State, rows: ConfigRows) -> Iterator[Depend
 def _find_open_items(state: State, rows: ConfigRows) -> Iterator[Dependency]:
     """Yield the unfinished items that users added to the config, and those of other configs that wait for its items."""
     # Cancelling a search also cancels its items.
-    search_prefixes = tuple(f"search/{name}/" for name in rows.searches)
-    user_items = (item.work for item in rows.open_items if not is_controller_item(item.spec))
-    names = {name for name in user_items if not name.startswith(search_prefixes)}
+    user_items = (item for item in rows.open_items if not is_controller_item(item))
+    names = {item.work for item in user_items if not any(is_item_of_search(item, search) for search in rows.searches)}
     for dependency, dependents in state.index.dependents.items():
         if dependency in rows.items:
             names.update(name for name in dependents if name not in rows.items)

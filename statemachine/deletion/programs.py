@@ -8,12 +8,12 @@ from statemachine.deletion import plans
 from statemachine.deletion.plans import DeletedContents, DeletionPlan, Dependency, DependencyKind
 from statemachine.errors import Code, Refused
 from statemachine.models.lineage import find_jobs_that_produced_model
+from statemachine.origins import is_controller_item
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.searches import SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import State
-from statemachine.work.deleted_resources import is_controller_item
 
 
 def plan_template_deletion(state: State, name: str, at_ms: int) -> DeletionPlan:
@@ -87,7 +87,7 @@ def _find_unfinished_items(state: State, templates: Collection[str], configs: Co
     unfinished = (item for name, item in state.work.items() if item.status in OPEN_WORK or name in active_item_ids)
     for name in sorted(item.work for item in unfinished if item.spec.template in templates):
         item = state.work[name]
-        if item.spec.config in configs and is_controller_item(item.spec):
+        if item.spec.config in configs and is_controller_item(item):
             continue
         if item.status in OPEN_WORK:
             yield plans.describe_open_item(item)

@@ -6,6 +6,8 @@ test, and are left out of the ratings and of the comparisons of nodes across tes
 
 from __future__ import annotations
 
+from statemachine.commands.origins import Purpose
+from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
@@ -13,13 +15,8 @@ from statemachine.state import State
 EQUAL_TIME = "equal-time"
 
 
-def build_equal_time_test_prefix(branch: str) -> str:
-    return f"gauntlet-{branch}-{EQUAL_TIME}-"
-
-
 def is_equal_time_test(state: State, test: Gauntlet) -> bool:
-    branch = test.spec.config
-    return branch in state.index.growth_parents and test.spec.gauntlet.startswith(build_equal_time_test_prefix(branch))
+    return test.spec.config in state.index.growth_parents and get_test_origin(test).purpose is Purpose.EQUAL_TIME
 
 
 def is_equal_time_pairing(state: State, config: str, *players: str) -> bool:

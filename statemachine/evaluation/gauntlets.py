@@ -15,17 +15,19 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine import stored_texts
-from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING, UNPLAYABLE_TESTS
+from statemachine.generated_ids import build_regression_check_id, skip_taken_id
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
     record_gauntlet_that_failed_to_run,
     reject_candidate,
 )
+from statemachine.reasons import build_reason_code_field
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
 from statemachine.state import State
@@ -62,7 +64,13 @@ def start_gauntlet(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
     exact_llr = True if txn.cluster.supports(EXACT_LLR) else UNSET
     conditions = record_gauntlet_conditions(txn, cmd.config)
     gauntlet = Gauntlet(
-        cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, conditions=conditions
+        cmd,
+        GauntletStatus.RUNNING,
+        txn.next_seq(),
+        txn.now_ms,
+        exact_llr=exact_llr,
+        conditions=conditions,
+        origin=txn.origin,
     )
     txn.gauntlets.put(cmd.gauntlet, gauntlet)
     txn.emit("GauntletStarted", cmd.gauntlet, config=cmd.config, candidate=cmd.candidate)
@@ -95,6 +103,7 @@ def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int =
 
 
 @handles(ConcludeGauntlet)
+@handles(ConcludeGauntlet2)
 def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     gauntlet = txn.gauntlets.require(cmd.gauntlet)
     if cmd.verdict not in VERDICTS:
@@ -125,7 +134,8 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
                 Code.EVIDENCE,
                 f"cannot accept the model: llr_milli ({cmd.evidence.llr_milli}) has not reached a positive upper bound",
             )
-    txn.gauntlets.change(cmd.gauntlet, status=verdict, finished_at_ms=txn.now_ms, evidence=cmd.evidence)
+    code_field = build_reason_code_field(txn.cluster, cmd)
+    txn.gauntlets.change(cmd.gauntlet, status=verdict, finished_at_ms=txn.now_ms, evidence=cmd.evidence, **code_field)
     if not txn.cluster.supports(REPEATABLE_GATING):
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
@@ -183,4 +193,4 @@ def get_regression_check_name_and_opponent(state: State, champion: Model) -> tup
     if gauntlet is None or is_equal_time_test(state, gauntlet):
         return None
     previous = gauntlet.spec.opponent
-    return f"watch-{champion.config}-g{champion.generation}-{champion.digest[:8]}-{previous[:8]}", previous
+    return skip_taken_id(build_regression_check_id(champion, previous), state.gauntlets, state.plans), previous

@@ -16,6 +16,7 @@ from statemachine.commands.plans import (
     AbandonPlan,
     ConditionOverrides,
     EndPlan,
+    EndPlan2,
     ForfeitMatch,
     OneSidedSprt,
     RecordPlanGames,
@@ -30,6 +31,7 @@ from statemachine.evaluation.conditions import NO_OVERRIDES, record_plan_conditi
 from statemachine.evaluation.match_details import find_reason_to_set_match_aside
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.feature_levels import EXACT_LLR
+from statemachine.reasons import build_reason_code_field
 from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import ForfeitedMatch, Plan, PlanStatus
 from statemachine.tallies import total_games
@@ -109,6 +111,7 @@ def start_plan(
         sprt=sprt,
         options=options,
         conditions=conditions,
+        origin=txn.origin,
     )
     txn.plans.put(cmd.plan, plan)
     txn.emit("PlanStarted", cmd.plan, config=cmd.config, format=cmd.format, players=str(len(cmd.players)))
@@ -203,11 +206,13 @@ def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
 def abandon_plan(txn: Txn, cmd: AbandonPlan) -> None:
     _require_running_plan(txn, cmd.plan)
     status = PlanStatus.ABANDONED
-    txn.plans.change(cmd.plan, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
+    code_field = build_reason_code_field(txn.cluster, cmd)
+    txn.plans.change(cmd.plan, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, **code_field)
     txn.emit("PlanEnded", cmd.plan, status=status, reason=cmd.reason[:MAX_EVENT_REASON_CHARS])
 
 
 @handles(EndPlan)
+@handles(EndPlan2)
 def end_plan(txn: Txn, cmd: EndPlan) -> str:
     """Finish a plan and keep its recorded results."""
     if cmd.status not in FINAL_STATUSES:
@@ -225,6 +230,7 @@ def end_plan(txn: Txn, cmd: EndPlan) -> str:
             Code.EVIDENCE,
             f"cannot complete plan {cmd.plan!r}: its game count is {games}, but the outcome was based on {cmd.games}",
         )
-    txn.plans.change(cmd.plan, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, winner=cmd.winner)
+    outcome = {"reason": cmd.reason, "winner": cmd.winner, **build_reason_code_field(txn.cluster, cmd)}
+    txn.plans.change(cmd.plan, status=status, finished_at_ms=txn.now_ms, **outcome)
     txn.emit("PlanEnded", cmd.plan, status=status, winner=cmd.winner, reason=cmd.reason)
     return status

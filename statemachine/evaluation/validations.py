@@ -10,21 +10,10 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
+from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, is_initial_champion
 from statemachine.schema.models import ModelStatus
-from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
-
-
-def list_validation_items_and_next_name(state: State, config: str, digest: str) -> tuple[list[Work], str]:
-    """Return a model's validation work items, oldest first, and the ID for the next validation."""
-    prefix = name = f"validation-{config}-{digest[:16]}"
-    items: list[Work] = []
-    while (item := state.work.get(name)) is not None:
-        items.append(item)
-        name = f"{prefix}-{len(items)}"
-    # Sort by creation order, because the oldest items are deleted first and their IDs are then reused.
-    return sorted(items, key=lambda item: item.seq), name
 
 
 class CandidateEvaluationFailure(NamedTuple):
@@ -62,18 +51,3 @@ def iter_candidates_with_failed_evaluation(
 def _has_gauntlet_games(state: State, digest: str) -> bool:
     """Return whether a model has played gauntlet games, in which case its program may lack only the baseline."""
     return any(state.gauntlets[name].tally for name in state.index.tests.get(digest, ()))
-
-
-def find_failed_validation_item(state: State, config: str, digest: str) -> Work | None:
-    """Return a candidate model's last finished validation if it failed. A retry may already be in progress."""
-    if state.models[digest].status is not ModelStatus.CANDIDATE:
-        return None
-    items, _ = list_validation_items_and_next_name(state, config, digest)
-    finished = [item for item in items if item.finished_at_ms]
-    if finished and finished[-1].status is WorkStatus.FAILED:
-        return finished[-1]
-    return None
-
-
-#: ID prefix of calibration evaluations, in which the opponent plays against itself.
-CALIBRATION_PREFIX = "equal-"

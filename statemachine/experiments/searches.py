@@ -33,6 +33,7 @@ from statemachine.commands.searches import (
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.experiments import option_searches
+from statemachine.generated_ids import build_search_item_id, skip_taken_id
 from statemachine.schema.searches import (
     BestCandidateReevaluation,
     BestSearchCandidate,
@@ -41,6 +42,7 @@ from statemachine.schema.searches import (
     SearchStatus,
 )
 from statemachine.schema.work import OPEN_WORK
+from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Dimension
@@ -56,9 +58,9 @@ MIN_POPULATION = 4
 FINAL_STATUSES = frozenset(SearchStatus) - {SearchStatus.RUNNING}
 
 
-def build_evaluation_item_name(search: str, generation: int, candidate: int) -> str:
-    """Return the ID of the work item that evaluates a candidate."""
-    return f"search/{search}/{generation}/{candidate}"
+def choose_search_item_id(state: State, search: str, *parts: str | int) -> str:
+    """Return the ID of a search's work item. For an evaluation, `parts` are the generation and the candidate."""
+    return skip_taken_id(build_search_item_id(search, *parts), state.work)
 
 
 def count_best_candidate_reevaluations(search: Search) -> int:
@@ -70,17 +72,10 @@ def must_reevaluate_best_candidate(search: Search) -> bool:
     return search.best is not None and search.confirmation is not UNSET and search.confirmation.values is None
 
 
-def list_reevaluation_work_item_ids(search: Search) -> list[str]:
+def list_reevaluation_work_item_ids(state: State, search: Search) -> list[str]:
     """Return the IDs of the work items that evaluate a search's best candidate again."""
-    return [
-        f"search/{search.spec.search}/confirm/{number}" for number in range(count_best_candidate_reevaluations(search))
-    ]
-
-
-def is_search_evaluation(txn: Txn, item: str) -> bool:
-    """Return whether a work item belongs to a parameter search."""
-    prefix, _, rest = item.partition("/")
-    return prefix == "search" and rest.rsplit("/", 2)[0] in txn.searches.rows
+    numbers = range(count_best_candidate_reevaluations(search))
+    return [choose_search_item_id(state, search.spec.search, "confirm", number) for number in numbers]
 
 
 @handles(StartSearch2)
@@ -246,7 +241,7 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     if cmd.failure:
         txn.searches.change(cmd.search, values=values, failures=search.failures + 1, reason=cmd.failure)
         return {"search": cmd.search, "best": _get_best_objective_value(search)}
-    item_name = build_evaluation_item_name(cmd.search, cmd.generation, cmd.candidate)
+    item_name = choose_search_item_id(txn.state, cmd.search, cmd.generation, cmd.candidate)
     option_searches.add_evaluation_to_totals(txn, cmd.search, item_name)
     best = search.best
     if best is None or is_better_objective_value(search.spec, value, best.value):
@@ -261,7 +256,7 @@ def record_best_candidate_reevaluations(txn: Txn, cmd: ConfirmSearch) -> None:
     search = _require_running_search(txn, cmd.search)
     if not must_reevaluate_best_candidate(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
-    for item_name in list_reevaluation_work_item_ids(search):
+    for item_name in list_reevaluation_work_item_ids(txn.state, search):
         option_searches.add_evaluation_to_totals(txn, cmd.search, item_name)
     txn.searches.change(
         cmd.search, confirmation=BestCandidateReevaluation(count_best_candidate_reevaluations(search), cmd.values)
@@ -307,10 +302,10 @@ def _get_best_objective_value(search: Search) -> str:
 
 def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
     names = [
-        build_evaluation_item_name(search.spec.search, search.generation, number)
+        choose_search_item_id(txn.state, search.spec.search, search.generation, number)
         for number in range(len(search.values))
     ]
-    for name in (*names, *list_reevaluation_work_item_ids(search)):
+    for name in (*names, *list_reevaluation_work_item_ids(txn.state, search)):
         item = txn.work.get(name)
         if item is not None and item.status in OPEN_WORK:
             work_queue.cancel_work_item(txn, CancelWork(work=item.work, reason=reason))

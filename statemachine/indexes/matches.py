@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.origins import get_audited_match
 from statemachine.schema.matches import Match, PairStanding
 from statemachine.tallies import (
     NodeResults,
@@ -13,10 +14,6 @@ from statemachine.tallies import (
     sum_histograms,
     swap_player_sides,
 )
-
-#: The ID prefix of audit work items and matches, and the prefix of their void reason. An audit match is void because it
-#: only verifies another match.
-AUDIT, AUDIT_OF = "audit/", "repeats "
 
 
 class MatchIndexes:
@@ -50,8 +47,7 @@ class MatchIndexes:
 
     def _remove_match(self, key: str, match: Match) -> None:
         """Remove a match. The matches of a config are only deleted together, so totals need not be subtracted."""
-        if key.startswith(AUDIT):
-            self.audits.pop(match.voided.removeprefix(AUDIT_OF), None)
+        self.audits.pop(get_audited_match(match), None)
         if match.peer:
             a, b = sorted((match.result.a, match.result.b))
             self.results_by_node.pop((match.config, a, b, len(score_histogram(match.result))), None)
@@ -100,8 +96,8 @@ class MatchIndexes:
             self.opening_stops[test_id] = max(self.opening_stops.get(test_id, 0), new.openings.stop)
 
     def _index_match_results_by_node(self, key: str, old: Match | None, new: Match) -> None:
-        if old is None and key.startswith(AUDIT) and new.voided.startswith(AUDIT_OF):
-            self.audits[new.voided.removeprefix(AUDIT_OF)] = key
+        if old is None and (audited_match := get_audited_match(new)):
+            self.audits[audited_match] = key
             return
         result = new.result if new.result.a < new.result.b else swap_player_sides(new.result)
         bins = score_histogram(result)

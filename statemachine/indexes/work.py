@@ -6,10 +6,12 @@ from collections.abc import Iterator
 
 from msgspec import UNSET
 
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
 from statemachine.indexes.groups import add_or_remove_group_member, add_or_remove_sorted_entry, adjust_count
 from statemachine.indexes.sorted_tuples import SortedTuples
+from statemachine.origins import get_item_origin, has_purpose
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.types import Needs
@@ -19,17 +21,16 @@ _OPEN = tuple(status for status in WorkStatus if status in OPEN_WORK)
 _PENDING = WorkStatus.PENDING
 _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
 _STOP = Desired.STOP
+_SELFPLAY = Purpose.SELFPLAY
 
 
 class WorkGroup:
     """The unfinished work items and live jobs of one work type and config."""
 
-    __slots__ = ("counts", "live", "pending_by_requirements", "pending_pipeline_items", "pipeline_id_prefix", "queue")
+    __slots__ = ("counts", "live", "pending_by_requirements", "pending_pipeline_items", "queue")
 
-    def __init__(self, work_type: str, config: str) -> None:
-        #: ID prefix of the work items that the leader's controllers create.
-        self.pipeline_id_prefix = f"{work_type}-{config}-"
-        #: Number of pending items whose ID has that prefix.
+    def __init__(self) -> None:
+        #: In a group of self-play items, the number of pending items that the pipeline has queued.
         self.pending_pipeline_items = 0
         #: Number of unfinished items in each status.
         self.counts: dict[WorkStatus | None, int] = dict.fromkeys(_OPEN, 0)
@@ -57,7 +58,7 @@ class WorkIndexes(DeadlineQueue):
         self.open_failures: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
-        #: (number, work ID) of the items of gauntlets and plans that are named STEM-NUMBER, by stem, until they expire.
+        #: (number, work ID) of the items of gauntlets and plans, by the group of their origin, until they expire.
         self.numbered_evaluations: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: The items that depend on each item and have not completed. The most recently queued items are last.
         self.dependents: dict[str, dict[str, None]] = {}
@@ -126,11 +127,10 @@ class WorkIndexes(DeadlineQueue):
                     adjust_count(requirement_counts, (spec.template, spec.needs), 1)
             return item.kept is not UNSET
         if spec.gauntlet and (old is None or new is None):
-            stem, _, number = key.rpartition("-")
-            if number.isdecimal():
-                add_or_remove_sorted_entry(
-                    self.numbered_evaluations, stem, (int(number), key), 1 if old is None else -1
-                )
+            origin = get_item_origin(item)
+            if origin.group:
+                delta = 1 if old is None else -1
+                add_or_remove_sorted_entry(self.numbered_evaluations, origin.group, (origin.number, key), delta)
         if old_status is not None:
             self.work_by_status[old_status] -= 1
         if new_status is not None:
@@ -146,13 +146,13 @@ class WorkIndexes(DeadlineQueue):
             counts[old_status] -= 1
             if old_status is _PENDING:
                 group.queue.discard((-spec.priority, item.seq, key))
-                group.pending_pipeline_items -= key.startswith(group.pipeline_id_prefix)
+                group.pending_pipeline_items -= spec.work_type == "selfplay" and has_purpose(item, _SELFPLAY)
                 adjust_count(group.pending_by_requirements, (spec.template, spec.needs), -1)
         if is_open:
             counts[new_status] += 1
             if new_status is _PENDING:
                 group.queue.add((-spec.priority, item.seq, key))
-                group.pending_pipeline_items += key.startswith(group.pipeline_id_prefix)
+                group.pending_pipeline_items += spec.work_type == "selfplay" and has_purpose(item, _SELFPLAY)
                 adjust_count(group.pending_by_requirements, (spec.template, spec.needs), 1)
         if was_open != is_open:
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
@@ -205,7 +205,7 @@ class WorkIndexes(DeadlineQueue):
         try:
             return self.classes[work_type][config]
         except KeyError:
-            group = self.classes.setdefault(work_type, {})[config] = WorkGroup(work_type, config)
+            group = self.classes.setdefault(work_type, {})[config] = WorkGroup()
             return group
 
     def _remove_group_if_empty(self, work_type: str, config: str, group: WorkGroup) -> None:

@@ -17,10 +17,11 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import SHARED_MEMORY_FAILURES
 from statemachine.jobs import quarantine, retries, start_failures
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailure, Membership
-from statemachine.schema.peers import OWNER_HOURS_PREFIX, STOPPING
 from statemachine.schema.work import LIVE_WORK
 from statemachine.txn import Txn
+from statemachine.types import NotReadyCode
 from statemachine.work.gang_members import failure_precedence, find_member_that_failed_gang, list_gang_members
 from statemachine.work.shared_memory import SHARED_MEMORY
 
@@ -102,7 +103,8 @@ def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
 def stop_gang_after_member_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code: int = 0) -> None:
     """Stop the gang of a member that is about to end without success. Call this while the member's row is live."""
     node = txn.peers.rows[job.peer]
-    is_shutdown = error_class == "stopped" and node.facts.not_ready.startswith((STOPPING, OWNER_HOURS_PREFIX))
+    is_leaving = get_not_ready_code(node) in (NotReadyCode.STOPPING, NotReadyCode.OWNER_HOURS)
+    is_shutdown = error_class == "stopped" and is_leaving
     is_out_of_memory = error_class == "oom" or (
         error_class == SHARED_MEMORY and txn.cluster.supports(SHARED_MEMORY_FAILURES)
     )

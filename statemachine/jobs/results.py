@@ -11,18 +11,19 @@ from statemachine.commands.jobs import (
     CompleteJob,
 )
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
+from statemachine.commands.origins import Purpose
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, match_details, matches, plans, reviews, withdrawals
-from statemachine.experiments import searches
 from statemachine.feature_levels import (
     ARTIFACT_REMOVAL,
     GAME_DEDUPLICATION,
     GAME_RECORDS,
     MATCH_AUDITS,
     MATCH_DETAILS,
+    ORIGINS,
     UNRATED_EVALUATIONS,
 )
-from statemachine.indexes.matches import AUDIT, AUDIT_OF
+from statemachine.origins import has_purpose, is_search_evaluation
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Faults, Match, Openings
@@ -61,11 +62,11 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     spec = work.spec
     if cmd.match is None and spec.work_type not in ("selfplay", "training"):
         return
-    if searches.is_search_evaluation(txn, spec.work):
+    if is_search_evaluation(work, txn.searches.rows):
         # Search candidates are not rated, because the player's parameters differ in every evaluation.
         return
     if cmd.match is not None:
-        is_audit = AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.supports(MATCH_AUDITS)
+        is_audit = AUDITED in spec.params and has_purpose(work, Purpose.AUDIT) and txn.cluster.supports(MATCH_AUDITS)
         _record_match_of_job(txn, work, txn.jobs.require(cmd.job), cmd.match, is_audit=is_audit)
         if is_audit:
             return
@@ -112,8 +113,8 @@ def _record_match_of_job(txn: Txn, work: Work, job: Job, result: MatchResult, *,
     else:
         in_gauntlet = gauntlets.update_gauntlet_totals(txn, spec.gauntlet, result)
     if is_audit:
-        reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
-        txn.matches.put(name, Match(name, spec.config, result, txn.now_ms, job.peer, voided=reason))
+        audit = Match(name, spec.config, result, txn.now_ms, job.peer, voided=f"repeats {spec.params[AUDITED]}")
+        txn.matches.put(name, replace(audit, audit_of=spec.params[AUDITED]) if txn.cluster.supports(ORIGINS) else audit)
         return
     reviews.record_successful_test_job(txn, job, spec.gauntlet)
     matches.add_match(

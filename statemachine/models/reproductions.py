@@ -12,6 +12,7 @@ from collections import Counter
 from msgspec.structs import asdict, replace
 
 from statemachine.commands.models import KeepModel, ReproduceModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.errors import Code, Refused
 from statemachine.models.lineage import find_jobs_that_produced_model, find_training_job_of_model
@@ -84,6 +85,7 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     producers = find_jobs_that_produced_model(txn.state, model)
     # The last stage has the requested ID, because it produces the model.
     names = [*(f"{cmd.work[:MAX_STEM_CHARS]}-stage{number}" for number in range(1, len(producers))), cmd.work]
+    origin = txn.build_origin(Purpose.REPRODUCTION)
     response: dict[str, object] = {}
     for number, (item, job) in enumerate(producers):
         params = {"seed": str(cmd.seed), **item.spec.params}
@@ -92,11 +94,10 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         spec = replace(item.spec, work=names[number], work_type=WORK_TYPE, params=params, depends_on=(), unique="")
         spec = replace(spec, timeout_ms=job.timeout_ms)
         if number == 0:
-            response = work_queue.add_work_item(txn, spec, window=item.window)
+            response = work_queue.add_work_item(txn, spec, window=item.window, origin=origin)
         else:
-            response = work_queue.add_item_with_dependency_inputs(
-                txn, _build_post_training_work_item(spec, item, names[0], names[number - 1])
-            )
+            later_stage = _build_post_training_work_item(spec, item, names[0], names[number - 1])
+            response = work_queue.add_item_with_dependency_inputs(txn, later_stage, origin=origin)
         if "repeat" not in response:
             txn.work.change(spec.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
     return response

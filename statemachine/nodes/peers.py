@@ -14,6 +14,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from statemachine import stored_texts
 from statemachine.accounting import prices
 from statemachine.artifacts import last_copies
@@ -36,16 +39,18 @@ from statemachine.feature_levels import (
     DRAIN_START_TIMES,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
+    REASON_CODES,
     SORTED_HOLDER_REMOVAL,
 )
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import gangs, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
-from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
-from statemachine.types import GpuDrain
+from statemachine.types import Beat, GpuDrain, NotReadyCode
 
 #: Maximum number of drained GPUs per node, equal to the maximum number of GPUs that a node can have.
 MAX_GPU_DRAINS = 64
@@ -94,6 +99,7 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     if existing is None:
         txn.peers.put(cmd.peer, Peer(peer=cmd.peer, **fields))
     txn.peers.change(cmd.peer, **fields, wall_joined_at_ms=cmd.at_ms, left="")
+    _store_not_ready_code(txn, cmd.peer, None)
     prices.update_node_price_history(txn, cmd.peer)
     if existing is not None and existing.programs:
         txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
@@ -161,8 +167,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.emit("PeerRecovered", beat.peer, was=node.status)
             quarantine.record_node_reconnection(txn, node)
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
-        if beat.facts is not None and beat.facts.not_ready.startswith(PREEMPTED):
-            gangs.stop_gangs_on_node(txn, beat.peer, "preempted", beat.facts.not_ready)
+        if beat.facts is not None or beat.not_ready_code is not None:
+            _record_readiness(txn, beat)
         if beat.facts is not None or node.status is PeerStatus.DEAD:
             prices.update_node_price_history(txn, beat.peer)
         if beat.load is not None:
@@ -176,6 +182,20 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
         for progress in beat.progress:
             job_lifecycle.update_job_progress(txn, progress, peer=beat.peer)
     return refused
+
+
+def _record_readiness(txn: Txn, beat: Beat) -> None:
+    """Store the code for a node's new facts, and stop the node's gangs if it is being preempted."""
+    node = _store_not_ready_code(txn, beat.peer, beat.not_ready_code)
+    if beat.facts is not None and get_not_ready_code(node) is NotReadyCode.PREEMPTED:
+        gangs.stop_gangs_on_node(txn, beat.peer, "preempted", beat.facts.not_ready)
+
+
+def _store_not_ready_code(txn: Txn, peer: str, code: NotReadyCode | None) -> Peer:
+    node = txn.peers.require(peer)
+    if txn.cluster.supports(REASON_CODES) and node.not_ready_code != (code or UNSET):
+        txn.peers.put(peer, replace(node, not_ready_code=code or UNSET))
+    return txn.peers.require(peer)
 
 
 def _require_incarnation(txn: Txn, peer: str, incarnation: int, request_name: str) -> Peer:

@@ -6,7 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import CODE_VERSIONS
+from statemachine.commands.origins import RowOrigin
+from statemachine.feature_levels import CODE_VERSIONS, ORIGINS
 from statemachine.versioned_structs import SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
@@ -50,3 +51,5 @@ class Artifact(Struct, frozen=True, gc=False):
     doubted: tuple[str, ...] = ()
     #: The code version that produced the file: the digest of an uploaded version, or the commit of a node's own files.
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
+    #: Who created the file, and why. Omitted before feature level 6.
+    origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET

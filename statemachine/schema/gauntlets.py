@@ -7,10 +7,11 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, TEST_CONDITIONS
+from statemachine.commands.origins import RowOrigin
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, ORIGINS, REASON_CODES, TEST_CONDITIONS
 from statemachine.schema.conditions import Conditions
 from statemachine.schema.reviews import Review
-from statemachine.types import Evidence, Tally, TextEnum
+from statemachine.types import Evidence, ReasonCode, Tally, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
 
@@ -50,3 +51,7 @@ class Gauntlet(Struct, frozen=True, gc=False):
     review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET
     #: The settings with which all games are played. Unset if the config had no settings when the test started.
     conditions: Annotated[Conditions | UnsetType, SinceLevel(TEST_CONDITIONS)] = UNSET
+    #: Who created the match, and why. Omitted before feature level 6.
+    origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+    #: The code for the note of `evidence`.
+    reason_code: Annotated[ReasonCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import MATCH_DETAILS, MATCH_PLANS
+from statemachine.feature_levels import MATCH_DETAILS, MATCH_PLANS, ORIGINS
 from statemachine.types import MatchResult, Tally
 from statemachine.versioned_structs import SinceLevel
 
@@ -63,6 +63,8 @@ class Match(Struct, frozen=True, gc=False):
     faults: Annotated[Faults | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
     #: The openings of a match in a gating match or A/B test. Omitted if the program does not use `{first_opening}`.
     openings: Annotated[Openings | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
+    #: For an audit, the match that it repeats.
+    audit_of: Annotated[str | UnsetType, SinceLevel(ORIGINS)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):

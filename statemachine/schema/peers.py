@@ -15,13 +15,15 @@ from statemachine.feature_levels import (
     LOAD_REPORTS,
     ORPHAN_REGISTRATION,
     PROGRAM_STATUS,
+    REASON_CODES,
     START_FAILURE_RECORDS,
 )
-from statemachine.types import GpuDrain, GpuSharing, MachineLoad, PeerFacts, TextEnum
+from statemachine.types import GpuDrain, GpuSharing, MachineLoad, NotReadyCode, PeerFacts, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
 #: The role of an SSH host, which has no agent of its own.
 SSH = "ssh"
+# Clusters below feature level 6 recognize the next three texts, so they must not change.
 #: The prefix of `not_ready` during the hours reserved for the machine's owner, which is not a fault.
 OWNER_HOURS_PREFIX = "its owner has it"
 #: The prefix of `not_ready` on a node that has a preemption notice.
@@ -119,6 +121,8 @@ class Peer(Struct, frozen=True, gc=False):
     start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(START_FAILURE_RECORDS)] = UNSET
     #: The GPUs that drive a desktop or are in exclusive compute mode, by UUID.
     gpu_sharing: Annotated[dict[str, GpuSharing] | UnsetType, SinceLevel(GPU_SHARING_REPORTS)] = UNSET
+    #: The code for `facts.not_ready`. Omitted until the node has reported it for its current facts.
+    not_ready_code: Annotated[NotReadyCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -6,11 +6,12 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
+from statemachine.commands.origins import RowOrigin
 from statemachine.commands.plans import OneSidedSprt, StartPlan
-from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, PLAN_OPTIONS, TEST_CONDITIONS
+from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, ORIGINS, PLAN_OPTIONS, REASON_CODES, TEST_CONDITIONS
 from statemachine.schema.conditions import Conditions
 from statemachine.schema.reviews import Review
-from statemachine.types import TextEnum
+from statemachine.types import ReasonCode, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
 
@@ -52,3 +53,7 @@ class Plan(Struct, frozen=True, gc=False):
     review: Annotated[Review | UnsetType, SinceLevel(NODE_REVIEWS)] = UNSET
     #: The settings with which all games are played. Unset if the config had no settings when the test started.
     conditions: Annotated[Conditions | UnsetType, SinceLevel(TEST_CONDITIONS)] = UNSET
+    #: Who created the plan, and why. Omitted before feature level 6.
+    origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+    #: The code for `reason`.
+    reason_code: Annotated[ReasonCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET

@@ -6,19 +6,12 @@ from msgspec import Struct
 
 from statemachine.commands.populations import ROUNDS, Round, StartPopulation
 
-#: The separator between the population name and the round number in the name of a round's match plan.
-ROUND = "-round-"
-
 
 class Population(Struct, frozen=True, gc=False):
     """A population's initial specification and its completed rounds. Each member's progress is in its `Branch` row."""
 
     spec: StartPopulation
     rounds: tuple[Round, ...] = ()
-
-    def round_plan_name(self, number: int) -> str:
-        """Return the name of a round's match plan."""
-        return f"{self.spec.population}{ROUND}{number}"
 
     @property
     def is_over(self) -> bool:

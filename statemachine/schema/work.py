@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
+from statemachine.commands.origins import RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import (
     CHAINED_WORK,
@@ -14,9 +15,11 @@ from statemachine.feature_levels import (
     COMMAND_RUNS,
     LARGE_TRAINING_WINDOWS,
     MODEL_REPRODUCTION,
+    ORIGINS,
+    REASON_CODES,
 )
 from statemachine.schema.checkpoints import CheckpointRecord
-from statemachine.types import Take, TextEnum
+from statemachine.types import ReasonCode, Take, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
 
@@ -145,6 +148,10 @@ class Work(Struct, frozen=True, gc=False):
     command: Annotated[CommandLine | UnsetType, SinceLevel(COMMAND_RUNS)] = UNSET
     #: Set if the item has failed and no longer raises an alert.
     cleared: Annotated[Clearance | UnsetType, SinceLevel(CLEARED_FAILURES)] = UNSET
+    #: Who created the item, and why. Omitted before feature level 6.
+    origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+    #: The code for `reason`. Every cancelled item has one from feature level 6 on.
+    reason_code: Annotated[ReasonCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:

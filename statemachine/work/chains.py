@@ -11,6 +11,7 @@ from string import ascii_letters, digits
 from typing import Protocol, TypeVar
 
 from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, NEWEST, STAGES_AFTER_TRAINING
+from statemachine.origins import was_created_by_request
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -80,7 +81,8 @@ def find_originating_training_item(state: State, work: Work) -> Work:
     params = work.spec.params
     if TRAINING_ITEM not in params or not state.cluster.supports(STAGES_AFTER_TRAINING):
         return work
-    return state.work.get(params[TRAINING_ITEM], work)
+    training = state.work.get(params[TRAINING_ITEM], work)
+    return training if _can_form_chain(training, work) else work
 
 
 def list_item_and_later_stages(state: State, work: Work) -> list[Work]:
@@ -88,7 +90,12 @@ def list_item_and_later_stages(state: State, work: Work) -> list[Work]:
     chain = [work]
     while has_later_stage(state, chain[-1]) and len(chain) <= MAX_STAGES:
         following = state.work.get(chain[-1].spec.params[NEXT_ITEM])
-        if following is None:
+        if following is None or not _can_form_chain(work, following):
             break
         chain.append(following)
     return chain
+
+
+def _can_form_chain(earlier: Work, later: Work) -> bool:
+    """Return False if a user's item names an item of the pipeline, whose state and lineage it would otherwise get."""
+    return not (earlier.origin and later.origin) or was_created_by_request(earlier) == was_created_by_request(later)

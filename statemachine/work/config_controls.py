@@ -23,10 +23,10 @@ from statemachine.commands.configs import (
     ResumeConfig,
 )
 from statemachine.errors import Code, Refused
+from statemachine.origins import is_pipeline_item
 from statemachine.schema.configs import ConfigControl, PauseLimit
 from statemachine.transitions import handles
 from statemachine.txn import Txn
-from statemachine.work.eligibility import is_pipeline_item
 
 
 def _require_control(txn: Txn, key: str) -> ConfigControl:

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
+from msgspec import UnsetType
+
 from statemachine.cluster.tombstones import build_deleted_config_error, is_config_deleted, refuse_config_being_purged
+from statemachine.commands.origins import RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
-from statemachine.indexes.matches import AUDIT
+from statemachine.origins import get_origin_of_new_item, is_controller_origin
 from statemachine.state import State
-from statemachine.work.eligibility import is_pipeline_name
 
 
-def is_controller_item(spec: AddWork) -> bool:
-    """Return whether an item belongs to a training pipeline, a test or an audit, as opposed to a user."""
-    return bool(spec.gauntlet) or is_pipeline_name(spec.work, spec.config) or spec.work.startswith(AUDIT)
-
-
-def refuse_item_of_deleted_config(state: State, spec: AddWork) -> None:
+def refuse_item_of_deleted_config(state: State, spec: AddWork, origin: RowOrigin | UnsetType) -> None:
     """Refuse an item that a controller chose before its config was deleted. A user's item may use the name again."""
     if is_config_deleted(state, spec.config):
         refuse_config_being_purged(state, spec.config)
-        if is_controller_item(spec) and spec.gauntlet not in state.plans:
+        if is_controller_origin(get_origin_of_new_item(spec, origin)) and spec.gauntlet not in state.plans:
             raise build_deleted_config_error(spec.config)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from msgspec import Struct
 
+from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import Work, WorkStatus
@@ -22,8 +23,6 @@ from statemachine.work.gpu_job_cores import describe_core_shortage
 EXCLUSIVE_TYPES = frozenset({"training", "initial"})
 #: Work types whose jobs have exclusive use of their GPUs, regardless of how much VRAM they reserve.
 WHOLE_GPU_TYPES = frozenset({"training"})
-#: The first words of the IDs that the training pipeline generates. The config's name follows.
-PIPELINE_STEMS = frozenset({"initial", "selfplay", "training", "validation", "gauntlet", "watch", "rating"})
 #: The label that reserves an SSH host for tournaments.
 TOURNAMENT = "tournament"
 
@@ -33,17 +32,6 @@ class Obstacle(Struct, frozen=True):
 
     code: str
     detail: str
-
-
-def is_pipeline_name(name: str, config: str) -> bool:
-    """Return whether the ID of a work item or gauntlet is one that a config's training pipeline generates."""
-    stem, separator, _ = name.partition(f"-{config}-")
-    return bool(separator) and stem in PIPELINE_STEMS
-
-
-def is_pipeline_item(work: Work) -> bool:
-    """Return whether the training pipeline queued an item, as opposed to a user, a test or a tournament."""
-    return is_pipeline_name(work.work, work.spec.config)
 
 
 def find_item_obstacle(

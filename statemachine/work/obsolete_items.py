@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from statemachine.commands.origins import Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import CLEARED_FAILURES, OBSOLETE_ITEM_CHECKS
+from statemachine.origins import get_model_origin, has_purpose
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -55,12 +57,12 @@ def explain_why_item_is_obsolete(state: State, item: Work) -> str:
 
 def _has_pipeline_trained_since_failure(state: State, item: Work) -> bool:
     """Return whether an item of the pipeline's training has failed, and a later one has produced a model."""
-    prefix = f"training-{item.spec.config}-"
     _, digest = next(reversed(state.index.models.get(item.spec.config, ())), (0, ""))
     if not digest or item.status is not WorkStatus.FAILED or not state.cluster.supports(CLEARED_FAILURES):
         return False
     model = state.models[digest]
-    return item.work.startswith(prefix) and model.work.startswith(prefix) and model.seq > item.seq
+    is_from_pipeline = get_model_origin(state.artifacts, model).purpose is Purpose.TRAINING
+    return has_purpose(item, Purpose.TRAINING) and is_from_pipeline and model.seq > item.seq
 
 
 def _would_replace_newer_training_state(state: State, item: Work) -> bool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import OPTIONAL_RESULTS
+from statemachine.origins import has_purpose
 from statemachine.schema.work import Work
 from statemachine.state import State
 
@@ -20,7 +22,7 @@ def is_result_optional(state: State, item: Work) -> bool:
         return False
     config = state.config(spec.config)
     is_pipeline_stage = config is not None and spec.work_type in config.stages
-    if is_pipeline_stage or spec.gauntlet or spec.work.startswith("search/"):
+    if is_pipeline_stage or spec.gauntlet or has_purpose(item, Purpose.SEARCH):
         return False
     template = state.template(spec.template)
     return template is not None and not (

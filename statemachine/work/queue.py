@@ -16,9 +16,12 @@ from msgspec.structs import replace
 
 from statemachine import stored_texts
 from statemachine.cluster.stage_needs import update_needs_of_retried_item
-from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, RetryWork
+from statemachine.commands.origins import Purpose, RowOrigin
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, AddWork4, CancelWork, CancelWork2, RetryWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import CLEARED_FAILURES, MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENCIES
+from statemachine.origins import was_created_by_request
+from statemachine.reasons import build_reason_code_field
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import (
     COMMAND_TEMPLATE_PREFIX,
@@ -55,8 +58,10 @@ def add_work_item(
     takes: tuple[Take, ...] | UnsetType = UNSET,
     window: tuple[str, ...] | UnsetType = UNSET,
     command: CommandLine | UnsetType = UNSET,
+    origin: RowOrigin | UnsetType = UNSET,
 ) -> dict[str, object]:
     """Queue a work item. Adding an identical item with the same ID has no effect."""
+    origin = origin or txn.origin
     existing = txn.work.get(cmd.work)
     if existing is not None:
         if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
@@ -70,7 +75,7 @@ def add_work_item(
         )
     state = txn.state
     if state.tombstones:
-        deleted_resources.refuse_item_of_deleted_config(state, cmd)
+        deleted_resources.refuse_item_of_deleted_config(state, cmd, origin)
     group = state.index.group(cmd.work_type, cmd.config)
     if group is not None and group.counts[_PENDING] >= state.limits.pending_per_class:
         raise Refused(
@@ -108,6 +113,7 @@ def add_work_item(
             takes=takes,
             window=window,
             command=command,
+            origin=origin,
         ),
     )
     txn.emit("WorkQueued", cmd.work, type=cmd.work_type, config=cmd.config)
@@ -122,15 +128,43 @@ def _convert_to_plain_add_work_command(cmd: AddWork) -> AddWork:
 @handles(AddWork3)
 def add_item_with_training_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
-    files = work_window.select_training_window(txn.state, cmd.config, cmd.window_games, only_available=True)
-    window = tuple(file.digest for file in files)
-    if not window:
-        raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
+    window = _select_training_window(txn, cmd, cmd.window_games)
     return add_work_item(txn, _convert_to_plain_add_work_command(cmd), window=window)
 
 
+def _select_training_window(txn: Txn, cmd: AddWork, games: int) -> tuple[str, ...]:
+    files = work_window.select_training_window(txn.state, cmd.config, games, only_available=True)
+    if not files:
+        raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
+    return tuple(file.digest for file in files)
+
+
+@handles(AddWork4)
+def add_item_with_optional_fields(txn: Txn, cmd: AddWork4) -> dict[str, object]:
+    if cmd.origin is not None:
+        _refuse_foreign_rows(txn, cmd)
+    origin = cmd.origin or UNSET
+    window = _select_training_window(txn, cmd, cmd.window_games) if cmd.window_games else UNSET
+    if cmd.takes:
+        return add_item_with_dependency_inputs(txn, cmd, window, origin)
+    return add_work_item(txn, _convert_to_plain_add_work_command(cmd), window=window, origin=origin)
+
+
+def _refuse_foreign_rows(txn: Txn, cmd: AddWork4) -> None:
+    """Refuse a request that states an origin, and a stage whose IDs a request took after the controller chose them."""
+    if txn.origin:
+        raise Refused(Code.INVALID, f"work item {cmd.work!r} states its origin, which only the cluster does; omit it")
+    is_training = cmd.origin is not None and cmd.origin.purpose is Purpose.TRAINING
+    for name in (cmd.work, *(cmd.depends_on if is_training else ())):
+        item = txn.work.get(name)
+        if item is not None and was_created_by_request(item):
+            raise Refused(Code.CONFLICT, f"a user has added the work item {name!r}; choose another ID")
+
+
 @handles(AddWork2)
-def add_item_with_dependency_inputs(txn: Txn, cmd: AddWork2) -> dict[str, object]:
+def add_item_with_dependency_inputs(
+    txn: Txn, cmd: AddWork2, window: tuple[str, ...] | UnsetType = UNSET, origin: RowOrigin | UnsetType = UNSET
+) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
     level = txn.cluster.feature_level
 
@@ -154,7 +188,7 @@ def add_item_with_dependency_inputs(txn: Txn, cmd: AddWork2) -> dict[str, object
         if existing.takes == cmd.takes and original_spec == replace(spec, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _build_content_conflict_error(cmd.work)
-    response = add_work_item(txn, spec, cmd.takes)
+    response = add_work_item(txn, spec, cmd.takes, window, origin=origin)
     if error := add_dependency_outputs(txn, txn.work.require(cmd.work)):
         raise Refused(Code.INVALID, error)
     return response
@@ -213,7 +247,7 @@ def cancel_dependents(txn: Txn, item: Work) -> None:
     names = [item.work]
     for name in names:
         for dependent in pending_dependents(txn, name):
-            _mark_cancelled(txn, dependent, reason[:1024])
+            _mark_cancelled(txn, CancelWork(dependent.work, reason[:1024]))
             names.append(dependent.work)
 
 
@@ -238,6 +272,7 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
 
 
 @handles(CancelWork)
+@handles(CancelWork2)
 def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     """Cancel a work item. Its live job, if any, is asked to stop, and the job's result is discarded."""
     item = txn.work.require(cmd.work)
@@ -255,7 +290,7 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     if live:
         for job in _list_live_jobs_of_item(txn, item):
             txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
-    cancel_dependents(txn, _mark_cancelled(txn, item, reason))
+    cancel_dependents(txn, _mark_cancelled(txn, replace(cmd, reason=reason)))
     return WorkStatus.CANCELLED
 
 
@@ -266,10 +301,13 @@ def _list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
     return [member for member in jobs if member.actual in LIVE_JOB]
 
 
-def _mark_cancelled(txn: Txn, item: Work, reason: str) -> Work:
-    cancelled_item = txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason)
-    txn.emit("WorkCancelled", item.work, reason=reason, **txn.work_event_details(item.spec))
-    return cancelled_item
+def _mark_cancelled(txn: Txn, cmd: CancelWork) -> Work:
+    code_field = build_reason_code_field(txn.cluster, cmd)
+    item = txn.work.change(
+        cmd.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=cmd.reason, **code_field
+    )
+    txn.emit("WorkCancelled", cmd.work, reason=cmd.reason, **txn.work_event_details(item.spec))
+    return item
 
 
 @handles(RetryWork)
@@ -317,8 +355,8 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
         reason=cmd.reason,
         error_class="",
     )
-    if item.cleared:
-        txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET))
+    if item.cleared or item.reason_code:
+        txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET, reason_code=UNSET))
     checkpoints.reinstate_suspected_checkpoints(txn, item)  # The user may have fixed the program.
     txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.work_event_details(item.spec))
     return WorkStatus.PENDING

@@ -42,10 +42,10 @@ from statemachine import queries
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.errors import Code
 from statemachine.feature_levels import CONFIG_CONTROLS
+from statemachine.origins import is_pipeline_item
 from statemachine.replica import Consistency
 from statemachine.schema.configs import ConfigControl
 from statemachine.state import State
-from statemachine.work.eligibility import is_pipeline_name
 
 router = APIRouter(tags=["configs"], route_class=ApiRoute)
 
@@ -138,7 +138,7 @@ def _build_config_view(state: State, key: str) -> ConfigView:
         paused_at_ms=control.paused_at_ms,
         limits=config_limits.list_limits(state, root),
         currency=state.billing.currency,
-        running_jobs=sum(is_pipeline_name(job.work, job.config) for job in own_jobs),
+        running_jobs=sum(is_pipeline_item(state.work[job.work]) for job in own_jobs),
         overrides=config_changes.list_overrides(state, key),
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,

@@ -40,15 +40,18 @@ from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine import queries
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands import Effect
+from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.feature_levels import REPEATABLE_GATING
+from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
 from statemachine.state import State
+from statemachine.types import ReasonCode
 
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
@@ -180,7 +183,7 @@ async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outc
     rejected. If the opponent was the champion, the candidate is tested again later, as after a failed match.
     """
 
-    def build_command(state: State) -> ConcludeGauntlet:
+    def build_command(state: State) -> Effect:
         gauntlet, level = _find_gauntlet(state, body.gauntlet_id), state.cluster.feature_level
         if level < REPEATABLE_GATING:
             # Below feature level 2, an abandoned match rejects its candidate.
@@ -188,6 +191,7 @@ async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outc
                 Code.INVALID, f"cancelling a gauntlet {format_feature_level_requirement(REPEATABLE_GATING, level)}"
             )
         note = f"{CANCELLED_NOTE}: {body.reason}" if body.reason else CANCELLED_NOTE
-        return conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
+        conclusion = conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
+        return add_reason_code(state.cluster, conclusion, ReasonCode.CANCELLED)
 
     return await commit_with_audit_event(call, await read_state(call, build_command))

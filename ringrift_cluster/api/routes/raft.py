@@ -10,6 +10,7 @@ from fastapi import APIRouter, Response
 from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
+from ringrift_cluster.api.attribution import admit_command
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
@@ -117,7 +118,6 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
         raise Problem(Code.INVALID, f"invalid body: expected a msgpack array of binary strings: {error}") from None
     if len(commands) > MAX_COMMANDS:
         raise Problem(Code.INVALID, f"the proposal has {len(commands)} commands; the limit is {MAX_COMMANDS}")
-    authorizer = call.services.authorizer
     for number, data in enumerate(commands):
         if len(data) > MAX_COMMAND_BYTES:
             raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
@@ -125,10 +125,9 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
             checked = commands[number] = ValidatedCommandBytes(data)
         except msgspec.MsgspecError as error:
             raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
-        if authorizer is not None:
-            allowed = authorizer.authorize_command(call.caller, checked.command)
-            if allowed is not checked.command:
-                commands[number] = encode_command(allowed)
+        admitted_command = admit_command(call, checked.command)
+        if admitted_command != checked.command:
+            commands[number] = encode_command(admitted_command)
     proposed: CommittedProposal = await call.services.replica.propose(commands, timeout_s=query.timeout)
     call.index = proposed.index
     return Response(_encode(proposed), media_type=MSGPACK)

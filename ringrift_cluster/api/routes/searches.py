@@ -34,7 +34,7 @@ from ringrift_cluster.controllers.experiments.heuristics import build_candidate_
 from ringrift_cluster.controllers.experiments.searches import (
     SCORE,
     build_candidate_evaluation_params,
-    build_weights_export_item_name,
+    choose_weights_export_item_id,
 )
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
 from ringrift_cluster.protocol.problems import Problem
@@ -66,7 +66,7 @@ from statemachine.errors import Code
 from statemachine.experiments import heuristics
 from statemachine.experiments.searches import (
     FAILED,
-    build_evaluation_item_name,
+    choose_search_item_id,
     count_best_candidate_reevaluations,
     map_parameter_names_to_values,
 )
@@ -238,9 +238,9 @@ def describe_external_evaluation(state: State, search: StartSearch) -> str:
 
 def _find_abtest_of_best_weights(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
-    item = state.work.get(build_weights_export_item_name(search.spec.search))
+    item = state.work.get(choose_weights_export_item_id(state, search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
-    return heuristics.ab_test_name_for_weights(job.outputs[0].digest) if job is not None and job.outputs else ""
+    return heuristics.ab_test_name_for_weights(state, job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
 def _estimate_fitness_from_reevaluations(search: Search) -> Estimate | None:
@@ -263,7 +263,7 @@ def build_search_view(state: State, row: Search, detailed: bool) -> SearchState:
             has_fitness = value not in ("", FAILED)
             fitness = float(value) if has_fitness else None
             status = "told" if has_fitness else value or unreported_status
-            work_id = build_evaluation_item_name(search.search, row.generation, number) if search.evaluation else ""
+            work_id = choose_search_item_id(state, search.search, row.generation, number) if search.evaluation else ""
             faults = option_search_views.read_faults_of_match(state, work_id)
             values = map_parameter_names_to_values(row, parameters)
             candidates.append(Candidate(number, values, fitness, status, work_id, faults))

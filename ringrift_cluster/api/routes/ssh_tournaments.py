@@ -40,6 +40,7 @@ from ringrift_cluster.protocol.ssh_tournaments import (
 from statemachine.commands import SignedCommand
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Code, Rejected
+from statemachine.generated_ids import build_ssh_tournament_item_id, read_ssh_tournament_run_id
 from statemachine.replica import Consistency
 from statemachine.schema.peers import SSH
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
@@ -142,10 +143,6 @@ MAX_PARTICIPANTS = 256
 WON, DRAWN, LOST = "wins_a", "draws", "wins_b"
 
 
-def build_work_id(run_id: str, number: int) -> str:
-    return f"ssh-tournament/{run_id}/{number}"
-
-
 def _parse_int_param(item: Work, name: str) -> int:
     """Return a work item's parameter as an integer, or 0 if it is invalid. Any submitter can set arbitrary text."""
     text = item.spec.params.get(name, "")
@@ -154,7 +151,7 @@ def _parse_int_param(item: Work, name: str) -> int:
 
 def find_tournament_work_items(state: State, run_id: str) -> tuple[list[Work], int]:
     """Return a tournament's retained work items and its total item count. Raises Problem if the run is unknown."""
-    first = state.work.get(build_work_id(run_id, 0))
+    first = state.work.get(build_ssh_tournament_item_id(run_id, 0))
     if first is None:
         raise Problem(Code.NOT_FOUND, f"unknown tournament run {run_id!r}; its retention period may have expired")
     return _collect_items_of_same_tournament(state, first)
@@ -162,17 +159,14 @@ def find_tournament_work_items(state: State, run_id: str) -> tuple[list[Work], i
 
 def _collect_items_of_same_tournament(state: State, first: Work) -> tuple[list[Work], int]:
     total = max(1, min(_parse_int_param(first, "shards"), MAX_SHARDS))
-    id_prefix = first.work.removesuffix("0")
-    return [item for n in range(total) if (item := state.work.get(f"{id_prefix}{n}")) is not None], total
+    run_id = read_ssh_tournament_run_id(first.work)
+    names = (build_ssh_tournament_item_id(run_id, number) for number in range(total))
+    return [state.work[name] for name in names if name in state.work], total
 
 
 def is_first_work_item_of_tournament(item: Work) -> bool:
     """Return whether a work item is the first item of a tournament."""
-    return item.work == build_work_id(_extract_run_id(item), 0)
-
-
-def _extract_run_id(item: Work) -> str:
-    return item.work.removeprefix("ssh-tournament/").partition("/")[0]
+    return item.work == build_ssh_tournament_item_id(read_ssh_tournament_run_id(item.work), 0)
 
 
 def summarize_tournament(state: State, first: Work) -> SshTournamentLine:
@@ -180,7 +174,10 @@ def summarize_tournament(state: State, first: Work) -> SshTournamentLine:
     items, total = _collect_items_of_same_tournament(state, first)
     by_status = Counter(item.status for item in items)
     return SshTournamentLine(
-        _extract_run_id(first), _derive_tournament_status(by_status, total), by_status[WorkStatus.COMPLETED], total
+        read_ssh_tournament_run_id(first.work),
+        _derive_tournament_status(by_status, total),
+        by_status[WorkStatus.COMPLETED],
+        total,
     )
 
 
@@ -317,7 +314,7 @@ def build_tournament_work_items(
         pair = {"participant_a": a, "participant_b": b, "games": str(count), "seed": str(body.seed + number)}
         commands.append(
             AddWork(
-                work=build_work_id(body.run_id, number),
+                work=build_ssh_tournament_item_id(body.run_id, number),
                 work_type=WORK_TYPE,
                 config=f"{body.board}_{body.num_players}p",
                 priority=body.priority,

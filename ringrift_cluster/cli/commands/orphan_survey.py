@@ -10,9 +10,10 @@ from msgspec.structs import asdict, replace
 
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.client import Client, ClientError
-from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2
-from statemachine.feature_levels import NEWEST, ORPHAN_ORIGINS
-from statemachine.schema.artifacts import RECOVERED, STORE, TRAINING_STATE, Artifact
+from statemachine import generated_ids
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, RegisterOrphan3
+from statemachine.feature_levels import NEWEST, ORIGINS, ORPHAN_ORIGINS
+from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH, PeerStatus
 
@@ -154,6 +155,8 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
             command = RegisterOrphan2(
                 **asdict(command), origin=_build_orphan_provenance(artifact, file.metadata, digests)
             )
+        if level >= ORIGINS and artifact.origin:
+            command = RegisterOrphan3(**asdict(command), row_origin=artifact.origin)
         commands.append(command)
     for position, command in enumerate(commands):
         if command.status is ModelStatus.CHAMPION and champions[command.config][1] != command.digest:
@@ -162,7 +165,7 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
 
 
 def _build_orphan_provenance(artifact: Artifact, metadata: ArtifactMetadata, found_digests: Set[str]) -> Origin:
-    origin = Origin(artifact.seq, artifact.job.removeprefix(RECOVERED))
+    origin = Origin(artifact.seq, generated_ids.read_original_job(artifact))
     if (model := metadata.model) is None:
         return origin
     state_bytes = None if metadata.state_bytes is UNSET or model.state in found_digests else metadata.state_bytes

@@ -16,13 +16,15 @@ from executors.engines import version_players
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.evaluation.time_limits import count_played_groups
+from statemachine import generated_ids
 from statemachine.commands import Command
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.feature_levels import MATCH_AUDITS, TEST_CONDITIONS
-from statemachine.indexes.matches import AUDIT
 from statemachine.jobs.results import AUDITED
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
@@ -45,8 +47,7 @@ def queue_evaluation_spot_checks(state: State) -> list[Command]:
         return []
     commands: list[Command] = []
     for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
-        job_name, _, _ = match.match.rpartition("@")
-        job = state.jobs.get(job_name)
+        job = state.jobs.get(generated_ids.read_job_of_match(match.match))
         if job is None:
             continue
         audit_item = _build_rerun_of_match_on_other_node(state, match, job)
@@ -91,7 +92,8 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
         return None
     if is_equal_time_pairing(state, match.config, match.result.a, match.result.b):
         return None  # Another machine would play other games.
-    audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
+    audit_id = generated_ids.build_audit_id(hashlib.sha256(match.match.encode()).hexdigest())
+    audit_name = generated_ids.skip_taken_id(audit_id, state.work)
     if audit_name in state.work or match.match in state.index.audits:
         return None
     spec = state.work[job.work].spec
@@ -105,7 +107,7 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
     if not spec.template or not other_nodes:
         return None
     played_size = _build_size_params_of_shorter_match(spec, match, games_per_group(config))
-    return AddWork(
+    item = AddWork(
         work=audit_name,
         work_type="audit",
         config=spec.config,
@@ -118,3 +120,4 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
         timeout_ms=max(job.timeout_ms, state.timing.job_timeout_ms("audit")),
         ttl_ms=TTL_MS,
     )
+    return add_item_origin(state.cluster, item, build_pipeline_origin(Purpose.AUDIT))

@@ -13,12 +13,13 @@ import hashlib
 import msgspec
 from msgspec import Struct
 
-from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
-from ringrift_cluster.controllers.work_items import list_numbered_items_and_next_names
+from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_check_items
+from ringrift_cluster.controllers.work_items import ItemSeries, list_numbered_items_and_next_names
+from statemachine import generated_ids
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.samples import ScoreSample, build_sample
-from statemachine.evaluation.validations import CALIBRATION_PREFIX
 from statemachine.feature_levels import SEAT_COUNTS
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
@@ -40,8 +41,7 @@ class Calibration(Struct, frozen=True):
     self_play_sample: ScoreSample
     #: Number of calibration games that must still be played before the gating match can continue.
     missing_games: int
-    #: The prefix of the names of `items`.
-    stem: str
+    series: ItemSeries
     items: tuple[Work, ...]
 
     @property
@@ -62,8 +62,9 @@ def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -
         return None
 
     player, _, harness = test.spec.opponent.partition("@")
-    stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-{_identify_conditions(state, config, test)}"
-    items, _ = list_numbered_items_and_next_names(state, stem)
+    conditions = _identify_conditions(state, config, test)
+    series = ItemSeries(generated_ids.build_calibration_stem(test.spec.config, player, harness, conditions))
+    items, _ = list_numbered_items_and_next_names(state, series)
     wins = draws = losses = 0
     for item in items:
         if item.status is WorkStatus.COMPLETED:
@@ -73,7 +74,7 @@ def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -
             losses += item_losses
     sample = build_sample((Tally(1, config.players - 1, wins, losses, draws),), ())
     required_games = max(MIN_GAMES, total_games(test.tally))
-    return Calibration(sample, max(required_games - sample.count, 0), stem, tuple(items))
+    return Calibration(sample, max(required_games - sample.count, 0), series, tuple(items))
 
 
 def _identify_conditions(state: State, config: GameConfig, test: Gauntlet) -> str:
@@ -88,9 +89,9 @@ def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Cal
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
-    _, names = list_numbered_items_and_next_names(state, calibration.stem, MAX_ITEMS_IN_FLIGHT - len(unfinished))
+    _, names = list_numbered_items_and_next_names(state, calibration.series, MAX_ITEMS_IN_FLIGHT - len(unfinished))
     pairing = Pairing(test.spec.config, player, player, calibration.missing_games, conditions_of=test.spec.gauntlet)
-    return build_next_evaluation_items(state, pairing, names, unfinished)
+    return build_check_items(state, pairing, Purpose.CALIBRATION, names, unfinished)
 
 
 def _explain_missing_result(item: Work) -> str:

@@ -15,9 +15,11 @@ from statemachine.evaluation import reviews
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.jobs.retries import POISONED
+from statemachine.reasons import get_item_reason_code
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.types import ReasonCode
 
 #: The prefix with which an evaluation program reports that player `a` or `b` cannot play.
 CANNOT_PLAY = "player {} cannot play: "
@@ -86,3 +88,8 @@ def select_failures_of_match(state: State, failed: list[Work]) -> list[Work]:
     if find_suitable_nodes(state, spec, spec.config, includes_suspect_nodes=True) <= tried_nodes:
         return failed
     return [item for item in failed if not _has_failed_only_on(item, tried_nodes)]
+
+
+def was_cancelled_as_unneeded(item: Work) -> bool:
+    """Return whether a controller has cancelled an evaluation that its test no longer needed, which is no failure."""
+    return get_item_reason_code(item) in (ReasonCode.TEST_ENDED, ReasonCode.BOOK_EXHAUSTED)

@@ -15,12 +15,15 @@ from functools import partial
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation import calibration, concurrency, openings
-from ringrift_cluster.controllers.evaluation.failed_evaluations import get_full_error, select_failures_of_test
+from ringrift_cluster.controllers.evaluation.failed_evaluations import (
+    get_full_error,
+    select_failures_of_test,
+    was_cancelled_as_unneeded,
+)
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    build_next_evaluation_items,
+    build_test_items,
     games_per_group,
-    generate_next_evaluation_names,
     get_rating_game_priority,
     is_on_unreachable_node,
     list_active_evaluations,
@@ -41,21 +44,17 @@ from statemachine.evaluation.equal_time import EQUAL_TIME, is_equal_time_test
 from statemachine.evaluation.verdicts import compute_gauntlet_verdict
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.types import Evidence
+from statemachine.types import Evidence, ReasonCode
 
 #: Number of permanently failed evaluation work items that a short gating match tolerates before it is abandoned. No
 #: failures are tolerated if an earlier gating match of the same candidate failed.
 MAX_FAILED_EVALUATIONS = 3
-#: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled_before_match_ended`
-#: matches on this text.
-GAUNTLET_FINISHED_REASON = "its test is over"
-#: The start of the note of a gating match that is abandoned because of its calibration games.
-CALIBRATION_FAILED = "the opponent failed to play against itself"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 1_024
 
@@ -96,8 +95,9 @@ def _conclude_or_continue(
     if seat_calibration and is_calibrating:
         errors = seat_calibration.error_messages
         if len(errors) > MAX_FAILED_EVALUATIONS:
-            note = f"{CALIBRATION_FAILED}: {errors[-1][:MAX_REASON]}"
-            return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
+            note = f"the opponent failed to play against itself: {errors[-1][:MAX_REASON]}"
+            conclusion = conclude_without_verdict(test, GauntletStatus.ABANDONED, note)
+            return [add_reason_code(state.cluster, conclusion, ReasonCode.CALIBRATION_FAILED)]
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     name = test.spec.gauntlet
     evidence = sprt_result.to_verdict_evidence(name)
@@ -105,7 +105,8 @@ def _conclude_or_continue(
         return [ConcludeGauntlet(name, sprt_result.verdict, evidence)]
     if is_book_of_gauntlet_exhausted(state, config, test):
         note = openings.describe_exhausted_book(state, name, sprt_result.games)
-        return [ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))]
+        conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))
+        return [add_reason_code(state.cluster, conclusion, ReasonCode.BOOK_EXHAUSTED)]
     if not check.may_queue:
         return []
     cancellations = openings.cancel_items_beyond_end_of_book(state, name)
@@ -192,8 +193,7 @@ def _queue_evaluations(
     if urgent:
         return [*_build_gating_evaluations(state, config, test, pairing)]
     active_items = list_active_evaluations(state, spec.gauntlet)
-    names = generate_next_evaluation_names(state, spec.gauntlet, 1 - len(active_items))
-    return [*build_next_evaluation_items(state, pairing, names, active_items)]
+    return [*build_test_items(state, pairing, spec.gauntlet, 1 - len(active_items), active_items)]
 
 
 def compute_gating_max_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
@@ -232,9 +232,10 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
         successor_count = max(min(len(running) + addable_jobs, queue_places), 0)
         dependencies += [(name,) for name in running[:successor_count]]
 
-    names = generate_next_evaluation_names(state, spec.gauntlet, len(dependencies))
     existing_items = [*ready_items, *successors.values()]
-    new_items = build_next_evaluation_items(state, replace(pairing, groups=groups), names, existing_items)
+    new_items = build_test_items(
+        state, replace(pairing, groups=groups), spec.gauntlet, len(dependencies), existing_items
+    )
     return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
 
 
@@ -245,6 +246,4 @@ def _was_cancelled_before_match_ended(item: Work) -> bool:
     """
     if item.spec.depends_on and not item.grants:
         return False
-    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(
-        (GAUNTLET_FINISHED_REASON, openings.BEYOND_BOOK_REASON)
-    )
+    return item.status is WorkStatus.CANCELLED and not was_cancelled_as_unneeded(item)

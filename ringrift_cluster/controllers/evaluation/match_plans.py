@@ -25,20 +25,21 @@ from ringrift_cluster.controllers.evaluation.failed_evaluations import (
     get_full_error,
     select_failures_of_match,
     select_failures_of_test,
+    was_cancelled_as_unneeded,
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
     Pairing,
-    build_next_evaluation_items,
+    build_test_items,
     count_unfinished_game_groups,
     games_per_group,
-    generate_next_evaluation_names,
     iter_leftover_items_of_ended_matches,
     list_active_evaluations,
     list_evaluations_of_match,
 )
 from ringrift_cluster.controllers.evaluation.verdict_checks import check_nodes_of_test
 from ringrift_cluster.controllers.work_items import is_available
+from statemachine import generated_ids
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import AbandonPlan, EndPlan, ForfeitMatch
@@ -52,13 +53,14 @@ from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_
 from statemachine.evaluation.verdicts import compute_ab_test_verdict
 from statemachine.feature_levels import UNPLAYABLE_TESTS
 from statemachine.models.registry import participant_model_digest
+from statemachine.reasons import add_reason_code
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.types import AB_TEST_FORMATS
+from statemachine.types import AB_TEST_FORMATS, ReasonCode
 from statemachine.work.pinned_templates import find_unlisted_pinned_version
 
 #: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
@@ -70,8 +72,6 @@ MAX_FAILED_EVALUATIONS = 3
 MAX_UNPLAYED = 8
 #: Maximum length, in characters, of the reason for a forfeit.
 MAX_REASON = 200
-#: The start of the reason for which the evaluations of a finished plan are cancelled.
-PLAN_ENDED_REASON = "the match plan has ended"
 LOST_FILE_REASON = "the player's file is no longer available on any node"
 
 
@@ -91,7 +91,8 @@ def advance_match_plans(state: State) -> list[Command]:
             advance = _advance_ab_test if match_plan.spec.format in AB_TEST_FORMATS else _advance_tournament
             commands += advance(state, config, match_plan)
     for item, ended_plan in iter_leftover_items_of_ended_matches(state, state.plans):
-        commands.append(CancelWork(item.work, f"{PLAN_ENDED_REASON}: {ended_plan.status}"))
+        cancellation = CancelWork(item.work, f"the match plan has ended: {ended_plan.status}")
+        commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.TEST_ENDED))
     return commands
 
 
@@ -122,7 +123,8 @@ def _recheck_verdict(state: State, plan: Plan) -> RecheckVerdict:
 
 
 def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Command]:
-    name, stem = plan.spec.plan, f"{plan.spec.plan}/{TEST}"
+    name = plan.spec.plan
+    stem = generated_ids.build_meeting_stem(name, TEST)
     if plan.forfeits:
         # The leader of an earlier release has recorded a forfeit.
         return [_abandon_plan(state, name, plan.forfeits[-1].reason)]
@@ -137,7 +139,8 @@ def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Comma
         return _complete_plan(plan, results)
     if openings.is_book_exhausted(state, name, stem, config.gate.stage, games_per_group(config)):
         reason = openings.describe_exhausted_book(state, name, meeting.games)
-        return [EndPlan(name, PlanStatus.COMPLETED, reason, games=meeting.games)]
+        completion = EndPlan(name, PlanStatus.COMPLETED, reason, games=meeting.games)
+        return [add_reason_code(state.cluster, completion, ReasonCode.BOOK_EXHAUSTED)]
     items = list_evaluations_of_match(state, stem)
     if error := _explain_if_ab_test_cannot_be_played(state, config, plan, meeting, items):
         return [_abandon_plan(state, name, error)]
@@ -266,7 +269,7 @@ def _advance_match(
         if _is_file_of_player_lost(state, player):
             return [ForfeitMatch(name, meeting.name, LOST_FILE_REASON, player)]
 
-    items = list_evaluations_of_match(state, f"{name}/{meeting.name}")
+    items = list_evaluations_of_match(state, generated_ids.build_meeting_stem(name, meeting.name))
     failed = select_failures_of_match(state, _list_failed_items(items))
     if failed:
         forfeit = _find_forfeiting_player(failed, a, b, results, _count_tolerated_failures(meeting, items))
@@ -284,8 +287,7 @@ def _is_file_of_player_lost(state: State, player: str) -> bool:
 def _list_failed_items(items: list[Work]) -> list[Work]:
     """Return the evaluations that ended without a result, except those that this controller has cancelled."""
     other_statuses = OPEN_WORK | {WorkStatus.COMPLETED}
-    own_reasons = (PLAN_ENDED_REASON, openings.BEYOND_BOOK_REASON)
-    return [item for item in items if item.status not in other_statuses and not item.reason.startswith(own_reasons)]
+    return [item for item in items if item.status not in other_statuses and not was_cancelled_as_unneeded(item)]
 
 
 def _count_tolerated_failures(meeting: MatchState, items: list[Work]) -> int:
@@ -307,8 +309,9 @@ def _queue_evaluations(
         if plan.options and player in plan.options:
             params[f"options_{side}"] = encode_options_as_json(plan.options[player])
     pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
-    names = generate_next_evaluation_names(state, f"{name}/{meeting.name}", free_slots)
-    new_items = build_next_evaluation_items(state, pairing, names, items)
+    new_items = build_test_items(
+        state, pairing, generated_ids.build_meeting_stem(name, meeting.name), free_slots, items
+    )
     compares_versions = bool(version_players.extract_version_digest_prefix(a))
     if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
         return [_build_command_to_add_match_template(), *new_items]

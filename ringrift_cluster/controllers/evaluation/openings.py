@@ -19,14 +19,13 @@ from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.match_details import OPENING_RANGE, find_book_of_test, read_opening_range
 from statemachine.evaluation.reviews import find_two_player_test
 from statemachine.feature_levels import MATCH_DETAILS
+from statemachine.reasons import add_reason_code
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
+from statemachine.types import ReasonCode
 
 ALL_POSITIONS = range(sys.maxsize)
-BEYOND_BOOK_REASON = "its openings lie beyond the end of the book"
-#: The API recognizes a test that ended for lack of openings by this part of its reason.
-BOOK_EXHAUSTED = "the opening book is exhausted"
 
 
 def count_openings_of_job(params: Mapping[str, str], group_games: int) -> int:
@@ -98,7 +97,8 @@ def cancel_items_beyond_end_of_book(state: State, test: str) -> list[Command]:
     for name in state.index.gauntlet_work.get(test, ()):
         positions = read_opening_range(state.work[name].spec)
         if positions and positions.start >= book.book_size:
-            commands.append(CancelWork(name, BEYOND_BOOK_REASON))
+            cancellation = CancelWork(name, "its openings lie beyond the end of the book")
+            commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.BOOK_EXHAUSTED))
     return commands
 
 
@@ -106,7 +106,7 @@ def describe_exhausted_book(state: State, test: str, games: int) -> str:
     book = find_book_of_test(state, test)
     size = book.book_size if book is not None else 0
     return (
-        f"undecided after {games} games: {BOOK_EXHAUSTED} (openings: {size}), and the games are "
+        f"undecided after {games} games: the opening book is exhausted (openings: {size}), and the games are "
         "deterministic, so repeating them would add no evidence; use a larger book"
     )
 

@@ -14,10 +14,13 @@ from executors.engines.player_options import strip_player_options
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation import openings, time_limits
 from ringrift_cluster.controllers.work_items import build_stage_item
+from statemachine import generated_ids
+from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.models.registry import participant_model_digest
+from statemachine.origins import add_item_origin, build_pipeline_origin, get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import pair_key
@@ -56,11 +59,12 @@ class Pairing(Struct, frozen=True):
 
 
 def build_next_evaluation_items(
-    state: State, pairing: Pairing, names: Iterable[str], existing_items: Sequence[Work] = ()
+    state: State, pairing: Pairing, names: Iterable[str], existing_items: Sequence[Work] = (), stem: str = ""
 ) -> list[AddWork]:
     """Return the next evaluation work items for the remaining games of a pairing, at most one per name.
 
-    The games of the unfinished items among `existing_items` are not queued again.
+    The games of the unfinished items among `existing_items` are not queued again. In a test, `stem` is that of the
+    match, whose earlier evaluations have used some of the openings.
     """
     config = apply_conditions_of_test(state, state.configs()[pairing.config], pairing.conditions_of or pairing.gauntlet)
     group_games = games_per_group(config)
@@ -70,7 +74,6 @@ def build_next_evaluation_items(
     if remaining_groups <= 0 or not names:
         return []
     groups_per_item = _choose_groups_per_item(state, config, pairing)
-    stem, _, _ = names[0].rpartition("-")
     free_ranges = openings.iter_free_opening_ranges(state, pairing.gauntlet, stem, group_games)
     # A stage that fixes the number of games cannot play fewer openings.
     min_length = max(openings.count_openings_of_job(config.gate.stage.params, group_games), 1)
@@ -90,6 +93,37 @@ def build_next_evaluation_items(
         free_positions = free_positions[len(positions) :]
         remaining_groups -= groups
     return items
+
+
+def build_check_items(
+    state: State, pairing: Pairing, purpose: Purpose, names: Iterable[str], existing_items: Sequence[Work] = ()
+) -> list[AddWork]:
+    """Return the next evaluations of a pairing that belongs to no test, such as rating games."""
+    items = build_next_evaluation_items(state, pairing, names, existing_items)
+    return [add_item_origin(state.cluster, item, build_pipeline_origin(purpose)) for item in items]
+
+
+def build_test_items(
+    state: State, pairing: Pairing, stem: str, max_items: int, existing_items: Sequence[Work]
+) -> list[AddWork]:
+    """Return the next evaluations of a match in a test. Numbers of expired or refused evaluations are not reused."""
+    last_number, _ = next(reversed(state.index.numbered_evaluations.get(stem, ())), (-1, ""))
+    numbers = (n for n in count(last_number + 1) if generated_ids.build_numbered_id(stem, n) not in state.work)
+    numbers_by_name = {generated_ids.build_numbered_id(stem, n): n for n in islice(numbers, max(max_items, 0))}
+    origin = replace(_build_origin_of_test_items(state, pairing.gauntlet), group=stem)
+    return [
+        add_item_origin(state.cluster, item, replace(origin, number=numbers_by_name[item.work]))
+        for item in build_next_evaluation_items(state, pairing, numbers_by_name, existing_items, stem)
+    ]
+
+
+def _build_origin_of_test_items(state: State, test_name: str) -> RowOrigin:
+    gauntlet = state.gauntlets.get(test_name)
+    if gauntlet is None:
+        return RowOrigin(get_test_origin(state.plans[test_name]).creator, Purpose.TEST)
+    origin = get_test_origin(gauntlet)
+    purpose = origin.purpose if is_pipeline_test(gauntlet) else Purpose.TEST
+    return RowOrigin(origin.creator, purpose, generation=state.models[gauntlet.spec.candidate].generation)
 
 
 def _choose_groups_per_item(state: State, config: GameConfig, pairing: Pairing) -> int:
@@ -223,16 +257,8 @@ def iter_leftover_items_of_ended_matches(state: State, tests: Mapping[str, T]) -
 
 
 def list_evaluations_of_match(state: State, stem: str) -> list[Work]:
-    """Return the evaluations named `{stem}-{number}` that have not expired, oldest first."""
+    """Return the evaluations of the match with this stem that have not expired, oldest first."""
     return [state.work[name] for _, name in state.index.numbered_evaluations.get(stem, ())]
-
-
-def generate_next_evaluation_names(state: State, stem: str, name_count: int) -> list[str]:
-    """Return the names of a match's next evaluations. Numbers of expired or refused evaluations are not reused."""
-    last_number, _ = next(reversed(state.index.numbered_evaluations.get(stem, ())), (-1, ""))
-    names = (f"{stem}-{number}" for number in count(last_number + 1))
-    unused_names = (name for name in names if name not in state.work)
-    return list(islice(unused_names, max(name_count, 0)))
 
 
 def list_active_evaluations(state: State, test: str) -> list[Work]:

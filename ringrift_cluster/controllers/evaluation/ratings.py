@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    build_next_evaluation_items,
+    build_check_items,
     games_per_group,
     get_head_to_head_score,
     get_rating_game_priority,
@@ -21,16 +21,17 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import (
-    LOST_INPUT_REASON,
+    ItemSeries,
+    cancel_item_with_lost_input,
     choose_next_item_name,
     filter_models_read_by_unfinished_work,
     has_lost_input,
     is_artifact_lost,
 )
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.commands import Command
-from statemachine.commands.work import CancelWork
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation.elo import (
     IMPARTIAL_GAMES,
     choose_most_informative_pair,
@@ -39,8 +40,10 @@ from statemachine.evaluation.elo import (
 )
 from statemachine.feature_levels import CHAMPION_PERIODS, RATING_GAMES
 from statemachine.models.registry import participant_model_digest
+from statemachine.origins import has_purpose
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.matches import pair_key
+from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -72,21 +75,29 @@ def has_unplayed_baseline_games(state: State, key: str, config: GameConfig) -> b
     champion = queries.champion_digest(state, key)
     if not champion or is_artifact_lost(state, champion):
         return False
-    prefixes = tuple(f"rating-{key}-{champion[:12]}-{baseline}-" for baseline in config.gate.baselines)
-    open_names = [item.work for item in iter_pending_evaluations(state, key)]
-    open_names += (state.jobs[job].work for jobs in state.index.live_jobs.values() for job in jobs)
-    if any(name.startswith(prefixes) for name in open_names):
+    open_items = list(iter_pending_evaluations(state, key))
+    open_items += (state.work[state.jobs[job].work] for jobs in state.index.live_jobs.values() for job in jobs)
+    if any(_rates_champion_against_baseline(item, key, config, champion) for item in open_items):
         return True
     return any(_queue_baseline_games(state, key, config, champion))
+
+
+def _rates_champion_against_baseline(item: Work, key: str, config: GameConfig, champion: str) -> bool:
+    params = item.spec.params
+    has_players = (
+        params.get("participant_a") == rated_player_name(champion, config)
+        and params.get("participant_b") in config.gate.baselines
+    )
+    return has_players and item.spec.config == key and has_purpose(item, Purpose.RATING)
 
 
 def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Command]:
     if not filter_models_read_by_unfinished_work(state, key, is_artifact_lost):
         return []
     return [
-        CancelWork(work=item.work, reason=LOST_INPUT_REASON)
+        cancel_item_with_lost_input(state, item)
         for item in iter_pending_evaluations(state, key)
-        if item.work.startswith(f"rating-{key}-") and has_lost_input(state, item)
+        if has_purpose(item, Purpose.RATING) and has_lost_input(state, item)
     ]
 
 
@@ -94,7 +105,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
     player = rated_player_name(champion, config)
     for baseline in config.gate.baselines:
         _, games = get_head_to_head_score(state, key, player, baseline)
-        name = choose_next_item_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
+        name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, champion, baseline, games)))
         if name is None:
             continue
         missing_games = config.gate.baseline_games - games
@@ -102,7 +113,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
         pairing = Pairing(
             key, player, baseline, missing_games, priority=get_rating_game_priority(config), groups=max_groups
         )
-        yield from build_next_evaluation_items(state, pairing, [name])
+        yield from build_check_items(state, pairing, Purpose.RATING, [name])
 
 
 def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig) -> list[Command]:
@@ -115,12 +126,12 @@ def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig
         return []
     a, b = pair
     _, played_games = get_head_to_head_score(state, key, a, b)
-    name = choose_next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{played_games}")
+    name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, a, b[:12], played_games)))
     if name is None:
         return []
     games = config.gate.groups_per_job * games_per_group(config)
     pairing = Pairing(key, a, b, games, priority=get_rating_game_priority(config))
-    return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
+    return [replace(item, unique=unique) for item in build_check_items(state, pairing, Purpose.RATING, [name])]
 
 
 def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
+from statemachine import generated_ids
 from statemachine.schema.jobs import Actual
 from statemachine.schema.matches import Match
 from statemachine.state import State
@@ -71,7 +72,7 @@ def _measure_recent_jobs(state: State, key: str, test: str, group_games: int) ->
     matches = own_matches if uses_own_matches else state.matches
     measured_jobs = []
     for match in islice(reversed(matches.values()), MAX_RECENT_MATCHES):
-        job_name, _, _ = match.match.rpartition("@")
+        job_name = generated_ids.read_job_of_match(match.match)
         job = state.jobs.get(job_name)
         item = state.work.get(job.work) if job is not None else None
         if job is None or item is None or match.voided or not job.started_at_ms:

@@ -12,8 +12,6 @@ attempt that has used its budget or cannot train. `growth_rules` decides when an
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from ringrift_cluster.controllers.evaluation.gauntlets import (
     advance_gauntlet,
     build_gating_match_command,
@@ -32,16 +30,18 @@ from ringrift_cluster.controllers.training.train import (
     repair_unfinished_training,
 )
 from ringrift_cluster.controllers.work_items import is_available
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.growth import SwitchNetwork
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.equal_time import build_equal_time_test_prefix, is_equal_time_test
+from statemachine.commands.origins import Purpose
+from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.networks import list_growth_attempts
 from statemachine.models.registry import UNGATED, participant_model_digest
+from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
@@ -110,8 +110,7 @@ def _advance_attempt(state: State, attempt: Branch) -> list[Command]:
 
 
 def _queue_training(state: State, attempt: Branch, config: GameConfig) -> list[Command]:
-    parent_totals = state.totals[attempt.spec.parent]
-    totals = replace(parent_totals, generations=state.totals[attempt.branch].generations)
+    totals = state.totals[attempt.spec.parent]
     return build_training_items(state, attempt.branch, build_catch_up_config(state, attempt, config), totals)
 
 
@@ -142,11 +141,11 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
                 return []
     if not is_available(state, rival):
         return []
-    name = f"{build_equal_time_test_prefix(attempt.branch)}g{model.generation}-t{len(tests)}"
+    test_id = generated_ids.build_equal_time_test_id(attempt.branch, model.generation, len(tests))
+    name = generated_ids.skip_taken_id(test_id, state.gauntlets, state.plans)
     opponent = f"{rival}@gumbel-mcts:{_choose_simulations(config)}"
-    return [
-        build_gating_match_command(config.gate, name, attempt.branch, model.digest, opponent, config.gate.cap_games)
-    ]
+    start = build_gating_match_command(config.gate, name, attempt.branch, model.digest, opponent, config.gate.cap_games)
+    return [add_test_origin(state.cluster, start, build_pipeline_origin(Purpose.EQUAL_TIME))]
 
 
 def _choose_simulations(config: GameConfig) -> int:

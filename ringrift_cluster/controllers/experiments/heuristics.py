@@ -9,10 +9,12 @@ from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next
 from ringrift_cluster.controllers.experiments.searches import WEIGHTS
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine.commands import Command
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
 from statemachine.experiments import heuristics
 from statemachine.feature_levels import HEURISTIC_PLAYERS
+from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.plans import PlanStatus
 from statemachine.settings.game_configs import GameConfig
@@ -49,23 +51,22 @@ def _start_ab_test_of_newest_weights(state: State, key: str, config: GameConfig)
     if not files:
         return []
     newest = files[0]
-    if heuristics.ab_test_name_for_weights(newest) in state.plans or not is_available(state, newest):
+    if heuristics.ab_test_name_for_weights(state, newest) in state.plans or not is_available(state, newest):
         return []
     for digest in files:
-        test = state.plans.get(heuristics.ab_test_name_for_weights(digest))
+        test = state.plans.get(heuristics.ab_test_name_for_weights(state, digest))
         if test is not None and test.status is PlanStatus.RUNNING:
             return []
     current = heuristics.selfplay_weights_digest(state, key)
     players = heuristics.player_name_for_weights(newest), heuristics.player_name_for_weights(current)
     gate = config.gate
-    return [
-        StartPlan(
-            plan=heuristics.ab_test_name_for_weights(newest),
-            config=key,
-            format=Format.SEQUENTIAL,
-            players=players,
-            games=gate.cap_games,
-            elo=max(gate.elo1, 1),
-            note="decides whether self-play should use the new heuristic weights",
-        )
-    ]
+    start = StartPlan(
+        plan=heuristics.ab_test_name_for_weights(state, newest),
+        config=key,
+        format=Format.SEQUENTIAL,
+        players=players,
+        games=gate.cap_games,
+        elo=max(gate.elo1, 1),
+        note="decides whether self-play should use the new heuristic weights",
+    )
+    return [add_test_origin(state.cluster, start, build_pipeline_origin(Purpose.WEIGHTS_TEST))]

@@ -24,15 +24,17 @@ from ringrift_cluster.controllers.experiments.population_rules import (
     parse_setting_range,
 )
 from ringrift_cluster.controllers.work_items import is_available
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.accounting import spending
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.evaluation.progress import get_plan_results
 from statemachine.models.registry import participant_model_digest
+from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.populations import Population
@@ -62,6 +64,11 @@ def list_member_branches(state: State, population: Population) -> list[Branch]:
     return [state.branches[spec.branch] for spec in population.spec.members]
 
 
+def choose_round_plan_name(state: State, population: Population, number: int) -> str:
+    name = generated_ids.build_population_round_id(population.spec.population, number)
+    return generated_ids.skip_taken_id(name, state.plans, state.gauntlets)
+
+
 def _advance_population(state: State, population: Population) -> list[Command]:
     members = list_member_branches(state, population)
     running = [member for member in members if member.status is BranchStatus.RUNNING]
@@ -78,7 +85,7 @@ def _advance_population(state: State, population: Population) -> list[Command]:
         return []
 
     for number in range(last_round + 1, due_round + 1):
-        plan = state.plans.get(population.round_plan_name(number))
+        plan = state.plans.get(choose_round_plan_name(state, population, number))
         if plan is None:
             continue
         if plan.status is PlanStatus.RUNNING:
@@ -127,9 +134,10 @@ def _start_round(state: State, population: Population, number: int, members: lis
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
     note = "decides which population member is replaced by a copy of the strongest"
-    return StartPlan(
-        population.round_plan_name(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note
-    )
+    name = choose_round_plan_name(state, population, number)
+    start = StartPlan(name, parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
+    origin = build_pipeline_origin(Purpose.POPULATION_ROUND, group=population.spec.population, number=number)
+    return add_test_origin(state.cluster, start, origin)
 
 
 class _RatedMember(NamedTuple):

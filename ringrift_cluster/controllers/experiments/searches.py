@@ -24,6 +24,7 @@ from ringrift_cluster.controllers.experiments import option_searches
 from ringrift_cluster.controllers.work_defaults import apply_work_defaults
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.origins import Purpose
 from statemachine.commands.searches import (
     BeginGeneration,
     ConfirmSearch,
@@ -35,12 +36,13 @@ from statemachine.commands.searches import (
 from statemachine.commands.work import AddWork
 from statemachine.experiments.searches import (
     FAILED,
-    build_evaluation_item_name,
+    choose_search_item_id,
     is_better_objective_value,
     list_reevaluation_work_item_ids,
     map_parameter_names_to_values,
     must_reevaluate_best_candidate,
 )
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -86,8 +88,12 @@ def _describe_player_that_cannot_play(state: State, search: Search) -> str:
     if not isinstance(search.spec, StartOptionSearch):
         return ""
     candidate_numbers = range(len(search.candidates))
-    names = [build_evaluation_item_name(search.spec.search, search.generation, number) for number in candidate_numbers]
-    return option_searches.describe_player_that_cannot_play(state, [*names, *list_reevaluation_work_item_ids(search)])
+    names = [
+        choose_search_item_id(state, search.spec.search, search.generation, number) for number in candidate_numbers
+    ]
+    return option_searches.describe_player_that_cannot_play(
+        state, [*names, *list_reevaluation_work_item_ids(state, search)]
+    )
 
 
 def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
@@ -98,12 +104,13 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
     if search.best is None or evaluation is None or not tunes_weights or status is SearchStatus.FAILED:
         return [_build_end_search_command(search, status, reason)]
-    name = build_weights_export_item_name(search.spec.search)
+    name = choose_weights_export_item_id(state, search.spec.search)
     item = state.work.get(name)
     if item is None:
         text = heuristic_weights.encode_weights(map_parameter_names_to_values(search, search.best.candidate))
         params = {heuristic_weights.FILE: text}
-        return [AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)]
+        export = AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)
+        return [_add_search_origin(state, search, export)]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
@@ -114,7 +121,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
 def _reevaluate_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
-    names = list_reevaluation_work_item_ids(search)
+    names = list_reevaluation_work_item_ids(state, search)
     missing_items = [
         _build_evaluation(state, search, name, search.best.candidate, number)
         for number, name in enumerate(names, start=len(search.candidates))
@@ -134,16 +141,21 @@ def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[
     values = map_parameter_names_to_values(search, candidate)
     if isinstance(search.spec, StartOptionSearch):
         match_number = option_searches.count_matches_before_generation(search, search.generation) + number
-        return option_searches.build_candidate_match(state, search.spec, name, values, match_number)
+        match = option_searches.build_candidate_match(state, search.spec, name, values, match_number)
+        return _add_search_origin(state, search, match)
     evaluation = search.spec.evaluation
     assert evaluation is not None
     params = build_candidate_evaluation_params(evaluation, values)
-    return apply_work_defaults(state, replace(evaluation, work=name, params=params))
+    return _add_search_origin(state, search, apply_work_defaults(state, replace(evaluation, work=name, params=params)))
 
 
-def build_weights_export_item_name(search: str) -> str:
+def _add_search_origin(state: State, search: Search, item: AddWork) -> AddWork:
+    return add_item_origin(state.cluster, item, build_pipeline_origin(Purpose.SEARCH, group=search.spec.search))
+
+
+def choose_weights_export_item_id(state: State, search: str) -> str:
     """Return the name of the work item that writes a search's best heuristic weights to a file."""
-    return f"search/{search}/{heuristic_weights.FILE}"
+    return choose_search_item_id(state, search, heuristic_weights.FILE)
 
 
 def _build_end_search_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
@@ -165,7 +177,7 @@ def _queue_evaluations_and_record_results(state: State, search: Search) -> list[
     for number, value in enumerate(search.values):
         if value:
             continue
-        name = build_evaluation_item_name(spec.search, search.generation, number)
+        name = choose_search_item_id(state, spec.search, search.generation, number)
         item = state.work.get(name)
         if item is None:
             commands.append(_build_evaluation(state, search, name, search.candidates[number], number))
@@ -217,7 +229,7 @@ def _start_next_generation(state: State, search: Search) -> list[Command]:
         return _finish_search(state, search, *outcome)
     spec = search.spec
     generation = search.generation + 1
-    name = f"search/{spec.search}/{generation}/ask"
+    name = choose_search_item_id(state, spec.search, generation, "ask")
     item = state.work.get(name)
     if item is None:
         request = CandidatesRequest(replace(spec, evaluation=None), generation, search.optimizer, search.values)
@@ -228,6 +240,7 @@ def _start_next_generation(state: State, search: Search) -> list[Command]:
             priority=OPTIMIZER_PRIORITY,
             params=encode_message_chunks(request),
         )
+        optimizer_item = _add_search_origin(state, search, optimizer_item)
         if state.template(TEMPLATE):
             return [optimizer_item]
         return [_build_optimizer_template_command(), optimizer_item]

@@ -12,7 +12,6 @@ from __future__ import annotations
 from itertools import count
 
 from ringrift_cluster.controllers.evaluation.gauntlets import (
-    GAUNTLET_FINISHED_REASON,
     advance_gauntlet,
     build_gating_match_command,
     conclude_without_verdict,
@@ -26,24 +25,31 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 )
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import is_available
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
-from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.origins import (
+    add_test_origin,
+    build_pipeline_origin,
+    get_item_origin,
+    is_pipeline_test,
+)
+from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.types import Evidence
-from statemachine.work.eligibility import is_pipeline_name
+from statemachine.types import Evidence, ReasonCode
 
 #: Delay before a failed gating match is retried. The delay doubles with each failure.
 RETEST_AFTER_MS = 600_000
@@ -65,7 +71,7 @@ def run_gauntlets(state: State) -> list[Command]:
             if test.spec.gauntlet != regression_check and not is_equal_time_test(state, test)
         ]
         for test in tests:
-            if key not in state.paused_configs or not is_pipeline_name(test.spec.gauntlet, key):
+            if key not in state.paused_configs or not is_pipeline_test(test):
                 commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
             commands += _promote_first_model_or_start_gating(state, key, config)
@@ -73,8 +79,9 @@ def run_gauntlets(state: State) -> list[Command]:
     commands += recheck_gauntlets_with_voided_games(state)
     for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
-        if item.work.startswith(f"{test.spec.gauntlet}-"):
-            commands.append(CancelWork(item.work, f"{GAUNTLET_FINISHED_REASON}: {test.status}"))
+        if get_item_origin(item).group == test.spec.gauntlet:
+            cancellation = CancelWork(item.work, f"its test is over: {test.status}")
+            commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.TEST_ENDED))
     return commands
 
 
@@ -187,14 +194,13 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
     return []
 
 
-def _build_gating_match(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> StartGauntlet:
-    stem = f"gauntlet-{key}-g{state.models[candidate].generation}-{candidate[:8]}-{champion[:8]}"
+def _build_gating_match(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> Command:
     # A superseded gating match is repeated under a new name.
-    names = (f"{stem}-t{number}" for number in count())
-    name = next(name for name in names if name not in state.gauntlets)
-    return build_gating_match_command(
-        config.gate, name, key, candidate, rated_player_name(champion, config), config.gate.cap_games
-    )
+    names = (generated_ids.build_gating_match_id(key, state.models[candidate], champion, number) for number in count())
+    name = next(name for name in names if name not in state.gauntlets and name not in state.plans)
+    opponent = rated_player_name(champion, config)
+    test = build_gating_match_command(config.gate, name, key, candidate, opponent, config.gate.cap_games)
+    return add_test_origin(state.cluster, test, build_pipeline_origin(Purpose.GATING))
 
 
 def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> list[Command]:

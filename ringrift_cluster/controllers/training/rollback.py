@@ -16,19 +16,21 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    build_next_evaluation_items,
+    build_check_items,
     get_rating_game_priority,
     rated_player_name,
 )
-from ringrift_cluster.controllers.work_items import choose_next_item_name, is_available
-from statemachine import queries
+from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
+from statemachine import generated_ids, queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.models.regressions import check_ungated_champions_for_regression
+from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
@@ -83,14 +85,15 @@ def _queue_ungated_champion_check_games(state: State, key: str, config: GameConf
     if comparison is None or comparison.is_regression or unique in state.index.unique:
         return []
     model, reference = comparison.model.digest, comparison.reference.digest
-    name = choose_next_item_name(state, f"rating-{key}-{model[:12]}-{reference[:12]}-watch-{comparison.games}")
+    series = ItemSeries(generated_ids.build_ungated_check_stem(key, model, reference, comparison.games))
+    name = choose_next_item_name(state, series)
     if name is None or not is_available(state, model) or not is_available(state, reference):
         return []
     player = rated_player_name(model, config)
     opponent = rated_player_name(reference, config)
     games = config.gate.watch_games - comparison.games
     pairing = Pairing(key, player, opponent, games, priority=get_rating_game_priority(config))
-    return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
+    return [replace(item, unique=unique) for item in build_check_items(state, pairing, Purpose.RATING, [name])]
 
 
 def _start_regression_check(
@@ -101,7 +104,8 @@ def _start_regression_check(
     gate = config.gate
     test = build_gating_match_command(gate, name, champion.config, champion.digest, predecessor, gate.watch_games)
     # H0: the new champion is weaker. H1: it is as strong as its predecessor.
-    return [replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)]
+    test = replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)
+    return [add_test_origin(state.cluster, test, build_pipeline_origin(Purpose.REGRESSION_CHECK))]
 
 
 def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:

@@ -14,18 +14,22 @@ from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_defaults import add_default_inputs
 from ringrift_cluster.controllers.work_items import (
+    build_initial_series,
     build_stage_item,
     choose_next_item_name,
+    count_items_of_series,
     filter_models_read_by_unfinished_work,
     get_params_scheduled_at_game_count,
 )
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
+from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -115,13 +119,16 @@ def divide_items_among_configs_by_share(
 
 
 def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> list[Command]:
-    name = choose_next_item_name(state, f"initial-{key}")
+    series = build_initial_series(state, key)
+    name = choose_next_item_name(state, series)
     if name is None:
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
     model_count = len(state.index.models.get(key, ()))
     params = {"seed": str(derive_seed_from_id(f"{name}-{model_count}"))}
-    return [build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
+    item = build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")
+    origin = build_pipeline_origin(Purpose.INITIAL, number=count_items_of_series(state, series))
+    return [add_item_origin(state.cluster, item, origin)]
 
 
 def _refill_queue(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
@@ -148,11 +155,14 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     else:
         params["games"] = str(selfplay.games_per_job)
     inputs = (Input(name="model", digest=champion),)
+    stem = generated_ids.build_selfplay_stem(key)
     for offset in range(1, missing_count + 1):
         # The sequence number increases with every item, so names are never reused.
-        name = f"selfplay-{key}-{state.cluster.seq + offset}"
+        number = state.cluster.seq + offset
+        name = generated_ids.skip_taken_id(generated_ids.build_numbered_id(stem, number), state.work)
         item = build_stage_item(name, "selfplay", key, selfplay.stage, params=params, inputs=inputs)
-        commands.append(add_default_inputs(state, item))
+        origin = build_pipeline_origin(Purpose.SELFPLAY, number=number)
+        commands.append(add_item_origin(state.cluster, add_default_inputs(state, item), origin))
     return commands
 
 
@@ -184,9 +194,7 @@ def _list_pending_pipeline_items_that_read(state: State, key: str, digests: set[
         return []
     names = []
     for _, _, name in group.queue:
-        if not name.startswith(group.pipeline_id_prefix):
-            continue
-        inputs = state.work[name].spec.inputs
-        if any(source.digest in digests for source in inputs):
+        item = state.work[name]
+        if any(source.digest in digests for source in item.spec.inputs) and has_purpose(item, Purpose.SELFPLAY):
             names.append(name)
     return names

@@ -27,35 +27,42 @@ from ringrift_cluster.controllers.evaluation.pairings import get_head_to_head_sc
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import (
-    LOST_INPUT_REASON,
+    ItemSeries,
     build_stage_item,
+    build_training_series,
+    cancel_item_with_lost_input,
     choose_next_item_name,
+    count_items_of_series,
     describe_failed_dependency,
+    get_next_generation,
     get_params_scheduled_at_game_count,
     has_lost_input,
     is_available,
     list_numbered_items_and_next_names,
     list_transitive_dependencies,
 )
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
-from statemachine.commands.work import AddWork, AddWork3, CancelWork
-from statemachine.evaluation.validations import find_failed_validation_item
+from statemachine.commands.origins import Purpose, RowOrigin
+from statemachine.commands.work import AddWork, AddWork3, AddWork4, CancelWork
 from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
+from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
     find_reason_training_must_wait,
     find_training_state_to_continue,
     uses_training_state,
 )
+from statemachine.origins import add_item_origin, build_pipeline_origin, get_item_origin, has_purpose
+from statemachine.reasons import add_reason_code
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Stage, Training
 from statemachine.state import State
-from statemachine.types import Input, Take
+from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import availability, chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
 
@@ -94,7 +101,7 @@ def find_unfinished_training_item(state: State, key: str) -> Work | None:
 
 def repair_unfinished_training(state: State, config: GameConfig, item: Work) -> list[Command]:
     """Cancel a training item of the pipeline that cannot or must not run, or queue its missing later stages."""
-    if not item.work.startswith(f"training-{item.spec.config}-"):
+    if not has_purpose(item, Purpose.TRAINING):
         return []
     return (
         _cancel_training_if_blocked(state, item)
@@ -110,14 +117,15 @@ def _build_missing_post_training_items(state: State, config: GameConfig, trainin
     last_queued_item = chains.list_item_and_later_stages(state, training)[-1]
     if chains.NEXT_ITEM not in last_queued_item.spec.params:
         return []
-    later_items = _build_items_after_training(state, config, training.spec)
+    later_items = _build_items_after_training(state, config, training.spec, get_item_origin(training))
     return [item for item in later_items if item.work not in state.work]
 
 
 def build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
     settings = config.training
-    name = _choose_next_training_item_id(state, f"training-{key}-g{totals.generations + 1}")
+    series = build_training_series(state, key)
+    name = _choose_next_training_item_id(state, series)
     if name is None:
         return []
     parent = _choose_parent_model(state, key, config)
@@ -129,16 +137,20 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         "games_seen": str(totals.games),
         "positions_seen": str(totals.positions + (totals.positions_before or 0)),
     }
+    number, generation = count_items_of_series(state, series), get_next_generation(state, key)
+    origin = build_pipeline_origin(Purpose.TRAINING, group=name, number=number, generation=generation)
     items: list[AddWork] = []
     for step in config.steps:
         takes = _select_upstream_outputs(state, items[-1], step.stage) if items else []
         params = _select_params_used_by_stage(state, step.stage, progress_params)
-        items.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, params=params, takes=takes))
+        step_id = choose_stage_id(state, name, step.name)
+        item = build_stage_item(step_id, step.name, key, step.stage, params=params, takes=takes)
+        items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))
 
     params = {"games_seen": progress_params["games_seen"]}
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
-        params[chains.NEXT_ITEM] = f"{name}-{config.after_training[0].name}"
+        params[chains.NEXT_ITEM] = choose_stage_id(state, name, config.after_training[0].name)
     params |= compute_scheduled_training_params(settings, totals)
     training = build_stage_item(
         name,
@@ -150,8 +162,8 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         unique=f"training/{key}",
         takes=_select_upstream_outputs(state, items[-1], settings.stage) if items else [],
     )
-    items.append(training)
-    items += _build_items_after_training(state, config, training)
+    items.append(add_item_origin(state.cluster, training, origin))
+    items += _build_items_after_training(state, config, training, origin)
 
     window_games = compute_window_size_in_games(settings, totals.champion_game_count)
     first_item = _attach_training_window(state, items[0], window_games)
@@ -169,9 +181,16 @@ def _choose_model_and_state_inputs(state: State, key: str, parent: str) -> tuple
     return Input(name="init", digest=model), Input(name="state", digest=continued.digest)
 
 
-def _build_items_after_training(state: State, config: GameConfig, training: AddWork) -> list[AddWork]:
+def choose_stage_id(state: State, training: str, stage: str) -> str:
+    """Return the ID of a stage before or after a training item."""
+    return generated_ids.skip_taken_id(generated_ids.build_stage_id(training, stage), state.work)
+
+
+def _build_items_after_training(
+    state: State, config: GameConfig, training: AddWork, origin: RowOrigin
+) -> list[AddWork]:
     """Build the work items of the stages that turn a training item's outputs into the model."""
-    names = [f"{training.work}-{step.name}" for step in config.after_training]
+    names = [choose_stage_id(state, training.work, step.name) for step in config.after_training]
     items = []
     previous_item = training
     for step, name, next_name in zip_longest(config.after_training, names, names[1:]):
@@ -183,7 +202,7 @@ def _build_items_after_training(state: State, config: GameConfig, training: AddW
             unique = f"{AFTER_TRAINING}/{training.config}"
         takes = _select_upstream_outputs(state, previous_item, step.stage)
         item = build_stage_item(name, step.name, training.config, step.stage, params=params, unique=unique, takes=takes)
-        items.append(item)
+        items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))
         previous_item = item
     return items
 
@@ -211,36 +230,35 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     if not files:
         return None
     if len(files) > MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
+        if isinstance(item, AddWork4):
+            return structs.replace(item, window_games=games)
         return AddWork3(**structs.asdict(item), window_games=games)
     inputs = build_numbered_game_file_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _choose_next_training_item_id(state: State, stem: str) -> str | None:
+def _choose_next_training_item_id(state: State, series: ItemSeries) -> str | None:
     """Return the name of the next training item, or None if it must wait.
 
-    The delay after a failure is skipped if one of the failed item's input files has been removed, or if its state was
-    outdated.
+    The delay after a failure is skipped if one of the failed item's input files has been removed.
     """
-    earlier_items, (name,) = list_numbered_items_and_next_names(state, stem)
+    earlier_items, (name,) = list_numbered_items_and_next_names(state, series)
     if earlier_items and earlier_items[-1].status not in OPEN_WORK:
-        previous = earlier_items[-1]
-        if previous.reason == OUTDATED_STATE_REASON:
-            return name
-        for item in list_training_and_preprocessing_items(state, previous):
+        for item in list_training_and_preprocessing_items(state, earlier_items[-1]):
             if any(digest not in state.artifacts for digest in item.reads):
                 return name
-    return choose_next_item_name(state, stem)
+    return choose_next_item_name(state, series)
 
 
 def _cancel_training_if_blocked(state: State, training: Work) -> list[Command]:
     """Cancel a training item and its preprocessing items if any of them can never run."""
     chain = [training, *list_transitive_dependencies(state, training)]
+    pending_items = [link for link in chain if link.status is WorkStatus.PENDING]
     for item in chain:
-        reason = LOST_INPUT_REASON if has_lost_input(state, item) else describe_failed_dependency(state, item)
-        if reason:
-            pending_names = [link.work for link in chain if link.status is WorkStatus.PENDING]
-            return [CancelWork(work=name, reason=reason[:256]) for name in pending_names]
+        if has_lost_input(state, item):
+            return [cancel_item_with_lost_input(state, link) for link in pending_items]
+        if reason := describe_failed_dependency(state, item):
+            return [CancelWork(work=link.work, reason=reason[:256]) for link in pending_items]
     return []
 
 
@@ -253,7 +271,8 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
     if training.spec.work_type != "training" or not _uses_outdated_training_state(state, training):
         return []
     unfinished = (item for item in list_training_and_preprocessing_items(state, training) if item.status in OPEN_WORK)
-    return [CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished]
+    cancellations = (CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished)
+    return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
 
 
 def _uses_outdated_training_state(state: State, training: Work) -> bool:

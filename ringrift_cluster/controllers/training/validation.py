@@ -22,23 +22,29 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    build_next_evaluation_items,
+    build_check_items,
     get_evaluation_settings_change_time_ms,
     get_head_to_head_score,
     is_on_unreachable_node,
     rated_player_name,
 )
-from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_available
+from ringrift_cluster.controllers.work_items import (
+    cancel_item_with_lost_input,
+    has_lost_input,
+    is_available,
+)
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine import queries
 from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.validations import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.feature_levels import BASELINE_CHECKS
 from statemachine.jobs.results import match_id_of_job
+from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.models.networks import find_growth_attempt_of_model
+from statemachine.origins import get_model_origin
 from statemachine.schema.jobs import Actual
 from statemachine.schema.matches import Faults, Match
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -99,7 +105,7 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
         models.append(champion)
     for digest in models:
         items, next_name = list_validation_items_and_next_name(state, key, digest)
-        commands += [CancelWork(item.work, LOST_INPUT_REASON) for item in items if has_lost_input(state, item)]
+        commands += [cancel_item_with_lost_input(state, item) for item in items if has_lost_input(state, item)]
         commands += [CancelWork(item.work, REQUEUED_REASON) for item in items[:-1] if item.status in OPEN_WORK]
         if digest in next_matches and is_available(state, digest):
             pairing = Pairing(
@@ -110,7 +116,7 @@ def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfi
                 groups=BASELINE_CHECK_GAMES,
                 is_single_job=True,
             )
-            new_items = build_next_evaluation_items(state, pairing, [next_name])
+            new_items = build_check_items(state, pairing, Purpose.BASELINE_CHECK, [next_name])
             for item in new_items:
                 item = replace(item, max_attempts=MAX_ATTEMPTS)
                 if nodes := next_matches[digest]:
@@ -133,7 +139,8 @@ def may_become_first_champion(state: State, key: str, digest: str) -> bool:
 
 def _has_replaced_network(state: State, key: str, digest: str) -> bool:
     """Return whether the pipeline trained a candidate from a network that a switch or a rollback has since replaced."""
-    if key not in state.index.growth_parents.values() or not state.models[digest].work.startswith(f"training-{key}-"):
+    is_from_pipeline = get_model_origin(state.artifacts, state.models[digest]).purpose is Purpose.TRAINING
+    if key not in state.index.growth_parents.values() or not is_from_pipeline:
         return False
     champion = queries.champion_digest(state, key)
     return find_growth_attempt_of_model(state, digest) is not find_growth_attempt_of_model(state, champion)
