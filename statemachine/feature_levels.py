@@ -280,3 +280,5 @@ BLOCKED_PILOTS = 5
 ORIGINS = 6
 #: A cancellation, the end of a test and a node that refuses jobs have a code beside their text.
 REASON_CODES = 6
+#: Each config's line of training is stored, and only explicit events move its head. See `models/training_line.py`.
+TRAINING_LINES = 6

@@ -7,6 +7,7 @@ have rows with these IDs, so their forms must not change.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from itertools import count
 
@@ -16,6 +17,9 @@ from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model
 from statemachine.schema.plans import Plan
 from statemachine.schema.work import Work
+
+#: An ID that a client or a node has generated for a request. The group is long enough to tell such IDs apart.
+_RANDOM_ID = re.compile(r"((?:[a-z]+-)?[0-9a-f]{8})[0-9a-f]{24}")
 
 
 def skip_taken_id(generated_id: str, *tables: Mapping[str, Work | Gauntlet | Plan]) -> str:
@@ -30,6 +34,12 @@ def skip_taken_id(generated_id: str, *tables: Mapping[str, Work | Gauntlet | Pla
 
 def build_numbered_id(stem: str, number: int) -> str:
     return f"{stem}-{number}"
+
+
+def shorten_random_id(name: str) -> str:
+    """Return the start of a random ID for display, and any other ID unchanged."""
+    match = _RANDOM_ID.fullmatch(name)
+    return match[1] if match else name
 
 
 # The training loop

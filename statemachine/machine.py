@@ -33,6 +33,7 @@ import statemachine.jobs.exclusions
 import statemachine.jobs.results
 import statemachine.models.registry
 import statemachine.models.reproductions
+import statemachine.upgrades
 import statemachine.work.assignment
 import statemachine.work.config_controls
 import statemachine.work.gang_placement  # noqa: F401

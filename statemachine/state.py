@@ -34,6 +34,7 @@ from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
+from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, Work, WorkStatus
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
@@ -87,6 +88,7 @@ class State:
         #: The paused configs and their running branches. `config` and `configs` return them with `enabled` false.
         self.paused_configs: set[str] = set()
         self.tombstones = cast(dict[str, Tombstone], self.tables["tombstones"])
+        self.training_lines = cast(dict[str, TrainingLines], self.tables["training_lines"])
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
         self.copies = SnapshotTableCopies()
@@ -202,6 +204,12 @@ class State:
         """Return a template's resource requirements, which apply to items that do not specify their own."""
         template = self.template(name)
         return (template.needs if template else None) or ONE_SLOT
+
+    def keeps_training_state(self, key: str) -> bool:
+        """Return whether the training program of a config or running branch keeps a state directory."""
+        config = self.config(key)
+        template = self.template(config.training.stage.template) if config is not None else None
+        return template is not None and template.state
 
     def controller(self, name: str) -> st.Controller:
         return cast("st.Controller | None", self._keyed.get(f"controller/{name}")) or st.Controller()

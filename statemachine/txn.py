@@ -34,6 +34,7 @@ from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
+from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
 from statemachine.state import EVERY_ENTRY, State
 
@@ -146,6 +147,7 @@ class Txn:
         self.searches: TransactionTable[Search] = TransactionTable(self, "searches", "search")
         self.option_searches: TransactionTable[OptionSearch] = TransactionTable(self, "option_searches", "search")
         self.tombstones: TransactionTable[Tombstone] = TransactionTable(self, "tombstones", "tombstone")
+        self.training_lines: TransactionTable[TrainingLines] = TransactionTable(self, "training_lines", "config")
         self.voters: TransactionTable[Voters] = TransactionTable(self, "voters", "list of voters")
 
     def begin(self, index: int, cluster: Cluster) -> None:

@@ -129,6 +129,8 @@ class ReasonCode(TextEnum):
     LOST_INPUT = "lost_input"
     #: The training item does not start from the head of its config.
     OUTDATED_INPUT = "outdated_input"
+    #: The training item has completed, but its model is identical to an earlier model.
+    UNCHANGED_MODEL = "unchanged_model"
     #: The item's test has ended.
     TEST_ENDED = "test_ended"
     #: The opening book has no more openings for the item or test.
@@ -329,7 +331,8 @@ class MatchResult(Value, frozen=True):
 class Evidence(Value, frozen=True):
     """The statistics on which the decision to promote or reject a model was based."""
 
-    #: One of "gauntlet", "initial", "operator" or "ungated", or "validation" for a model that failed validation.
+    #: One of "gauntlet", "initial", "operator" or "ungated". It is "validation" for a model that failed validation, and
+    #: "line" for a model that belongs to a line of training that its config has left.
     kind: Short
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     games: Count = 0

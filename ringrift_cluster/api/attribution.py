@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ringrift_cluster.api.authorizer import Authorizer, Caller
-from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import AttributedCommand, Command, required_feature_level, unwrap_command
 from statemachine.commands.artifacts import AddGames, AddModel, RegisterArtifact
@@ -32,16 +31,8 @@ _BY_ADMIN = RowOrigin(Creator.ADMIN, Purpose.REQUEST)
 _BY_USER = RowOrigin(Creator.USER, Purpose.REQUEST)
 
 
-def admit_command(call: RequestContext, command: Command) -> Command:
+def admit_command(authorizer: Authorizer | None, caller: Caller, state: State | None, command: Command) -> Command:
     """Authorize a request's command, and return the form to propose. Raises Problem if the command is refused."""
-    services = call.services
-    return admit_command_of_caller(services.authorizer, call.caller, services.replica.live_state(), command)
-
-
-def admit_command_of_caller(
-    authorizer: Authorizer | None, caller: Caller, state: State | None, command: Command
-) -> Command:
-    """Do the same as `admit_command`, without a request."""
     needs_origins = required_feature_level(command) >= ORIGINS
     if isinstance(command, AttributedCommand):
         # A follower has admitted the command already. The voter derives the creator again from the same token.

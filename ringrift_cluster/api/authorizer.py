@@ -26,6 +26,7 @@ from ringrift_cluster.api.code_selection import (
     UnknownWorkItemError,
     explain_why_command_needs_admin,
 )
+from ringrift_cluster.api.submit_limits import explain_why_command_exceeds_submit_scope
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
@@ -254,8 +255,8 @@ class Authorizer:
     def authorize_command(self, caller: Caller, command: UnattributedCommand) -> UnattributedCommand:
         """Authorize a command and return the form to propose. Operator commands are signed with the token's name.
 
-        Raises Problem `forbidden` if the token lacks the required scope, if the command chooses code and the token is
-        not an administrator's, or if the command reports for a node other than the token's.
+        Raises Problem `forbidden` if the token lacks the required scope, if the command chooses code or decides a
+        test and the token is not an administrator's, or if the command reports for a node other than the token's.
         """
         if not caller.name:
             return command
@@ -280,6 +281,7 @@ class Authorizer:
             )
         if required_scope is Scope.SUBMIT and caller.scope is not Scope.ADMIN:
             self._reject_command_that_selects_code(caller, effect)
+            self._reject_command_that_decides_for_leader(caller, effect)
         if caller.peer:
             for peer in self._find_nodes_command_acts_for(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway_for_ssh_host(caller.peer, peer):
@@ -306,6 +308,13 @@ class Authorizer:
             raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but choosing which code runs requires scope "
                 f"{Scope.ADMIN}: {selection}; change the request, or ask an administrator to send it"
+            )
+
+    def _reject_command_that_decides_for_leader(self, caller: Caller, effect: Effect) -> None:
+        if action := explain_why_command_exceeds_submit_scope(self._require_cluster_state(), effect):
+            raise self._count_and_build_forbidden_error(
+                f"token {caller.name!r} has scope {caller.scope}, but {action} requires scope {Scope.ADMIN}; "
+                "change the request, or ask an administrator to send it"
             )
 
     def _count_and_build_forbidden_error(self, message: str) -> Problem:

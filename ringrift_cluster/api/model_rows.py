@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ringrift_cluster.api.admission.players import build_player_display_names
+from ringrift_cluster.protocol.configs import HeadView
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind, classify_gauntlet_result
 from ringrift_cluster.protocol.tables import GatingSummary, ModelRow
+from statemachine.models.names import format_model_name
 from statemachine.models.registry import get_failed_gauntlets_of_candidate
+from statemachine.models.training_line import find_head
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model
 from statemachine.state import State
@@ -63,3 +66,11 @@ def _describe_decision(model: Model) -> str:
     if (failure := get_failed_gauntlets_of_candidate(model)) is not None:
         return f"not tested: {failure.reason}"
     return model.evidence.note if model.evidence is not None else ""
+
+
+def build_head_view(state: State, key: str) -> HeadView | None:
+    config = state.config(key)
+    head = find_head(state, key) if config is not None and not config.evaluation_only else None
+    if head is None:
+        return None
+    return HeadView(head.model, format_model_name(state, key, head.model), head.state)

@@ -60,6 +60,7 @@ API_PATH_ROOTS = frozenset(
         "tokens",
         "tournament",
         "work",
+        "work_names",
         "work_queue_status",
         "workload",
     }

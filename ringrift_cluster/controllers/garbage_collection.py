@@ -6,7 +6,12 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import cast
 
-from ringrift_cluster.controllers.training.state import collect_training_states_to_retain, map_training_states_to_models
+from msgspec import UNSET
+
+from ringrift_cluster.controllers.training.state import (
+    collect_models_of_training_states,
+    collect_training_states_to_retain,
+)
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from statemachine import generated_ids, queries
 from statemachine.artifacts.registry import models_in_running_match_plans
@@ -213,7 +218,7 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
     max_rejected = state.retention.rejected_models
     excess_count = max(len(rejected) - max_rejected, 0)
     # Training that continues from a state also needs the weights of the same training job.
-    resumable = set(map_training_states_to_models(state, key).values())
+    resumable = collect_models_of_training_states(state, key)
     for digests, reason in (
         (rejected[:excess_count], f"never promoted, and beyond the limit of {max_rejected} rejected models"),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
@@ -236,10 +241,14 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
         states_of_models = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
         for _, digest in state.index.artifacts[TRAINING_STATE, key]:
             job = state.artifacts[digest].job
-            if not job or digest in retained:
+            if not job or digest in retained or _is_output_of_request(state.artifacts[digest]):
                 continue
             if digest in states_of_models or job not in state.jobs:
                 yield digest, "newer training state has superseded this one"
+
+
+def _is_output_of_request(file: Artifact) -> bool:
+    return file.origin is not UNSET and file.origin.purpose is Purpose.REQUEST
 
 
 def _find_expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:

@@ -27,6 +27,7 @@ RETRY_AFTER_MS = 600_000
 
 #: An artifact is lost if all nodes that store it have been unreachable for this long, which allows for a restart.
 LOST_AFTER_MS = 1_800_000
+#: Clusters below feature level 6 recognize this text, so it must not change.
 LOST_INPUT_REASON = "no node has one of its input files any more"
 
 #: Each deletion of a config moves the numbers of its items up by this much.
@@ -150,14 +151,14 @@ def choose_next_item_name(state: State, series: ItemSeries) -> str | None:
     """Return the name for the next work item of a series.
 
     Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
-    of a failure. An item that was cancelled because of its inputs is replaced immediately, since the next item reads
-    other files.
+    of a failure. An item that was cancelled because of its inputs, or that produced no new model, is replaced without
+    a delay, since the next item reads other files.
     """
     items, (name,) = list_numbered_items_and_next_names(state, series)
     if not items:
         return name
     previous = items[-1]
-    if get_item_reason_code(previous) in (ReasonCode.LOST_INPUT, ReasonCode.OUTDATED_INPUT):
+    if get_item_reason_code(previous) in (ReasonCode.LOST_INPUT, ReasonCode.OUTDATED_INPUT, ReasonCode.UNCHANGED_MODEL):
         return name
     if previous.status in OPEN_WORK or state.now_ms < compute_retry_time_ms(state, previous):
         return None
@@ -185,20 +186,23 @@ def _has_failed_stage_changed(state: State, item: Work) -> bool:
     """Return whether an item or a dependency has failed, and its config, template or code has changed since."""
     if not state.cluster.supports(RETRY_AFTER_CHANGE):
         return False
-    for link in (item, *list_transitive_dependencies(state, item)):
-        if link.status is not WorkStatus.FAILED:
-            continue
-        template = state.template(link.spec.template)
-        # An item keeps the parameters with which it was queued, but each job gets the current template and code.
-        last_job = state.jobs[f"{link.work}.{link.grants}"]
-        read_at_ms = {
-            f"config/{state.index.root_config(link.spec.config)}": link.created_at_ms,
-            f"template/{link.spec.template}": last_job.granted_at_ms,
-            f"project/{template.project if template else ''}": last_job.granted_at_ms,
-        }
-        if any(name in state.settings and state.settings[name].at_ms > at_ms for name, at_ms in read_at_ms.items()):
-            return True
-    return False
+    failed_items = (
+        link for link in (item, *list_transitive_dependencies(state, item)) if link.status is WorkStatus.FAILED
+    )
+    return any(have_settings_changed_since(state, link) for link in failed_items)
+
+
+def have_settings_changed_since(state: State, item: Work) -> bool:
+    """Return whether the config, template or code of an item that has run has changed since."""
+    template = state.template(item.spec.template)
+    # An item keeps the parameters with which it was queued, but each job gets the current template and code.
+    last_job = state.jobs[f"{item.work}.{item.grants}"]
+    read_at_ms = {
+        f"config/{state.index.root_config(item.spec.config)}": item.created_at_ms,
+        f"template/{item.spec.template}": last_job.granted_at_ms,
+        f"project/{template.project if template else ''}": last_job.granted_at_ms,
+    }
+    return any(name in state.settings and state.settings[name].at_ms > at_ms for name, at_ms in read_at_ms.items())
 
 
 def get_params_scheduled_at_game_count(schedule: ParamsByGames, games: int) -> dict[str, str]:

@@ -1,5 +1,6 @@
 // Shows the modal dialog that the URL fragment selects, such as #work/sp-1, #drain/gpu-1 or #history/games_per_hour.
 
+import { loadRequestedNames } from "./job_names.js";
 import { h, render } from "./dom.js";
 import { branchActionDialog, startBranchDialog } from "./branch_actions.js";
 import { transferDialog } from "./cluster.js";
@@ -109,7 +110,9 @@ export async function openDialog() {
   }
   let content;
   try {
-    content = await DIALOGS[kind](decodeName(name ?? ""), actionForm);
+    const buildContent = () => DIALOGS[kind](decodeName(name ?? ""), actionForm);
+    content = await buildContent();
+    if (await loadRequestedNames()) content = await buildContent();
   } catch (error) {
     content = { title: decodeName(name ?? kind), body: [h("p", { class: "bad" }, error.message)] };
   }

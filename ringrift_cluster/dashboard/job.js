@@ -7,7 +7,7 @@ import { card } from "./cards.js";
 import { jobCurves } from "./curves.js";
 import { artifactButton } from "./download.js";
 import { logSection, refreshLogs } from "./job_logs.js";
-import { describeJob, fullName, jobLink, workLink } from "./job_names.js";
+import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
 import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
@@ -48,7 +48,7 @@ const details = (job, item) => h("div", { key: "details", class: "two" },
   ])),
   Object.keys(job.metrics).length > 0 && card("metrics", h("h2", null, "Metrics"), metricsTable(job.metrics)));
 
-const jobName = (name, isCurrent) => (isCurrent ? h("strong", { title: name }, describeJob(name).name) : jobLink(name));
+const jobName = (name, isCurrent) => (isCurrent ? h("strong", { title: name }, describeWork(name).name) : jobLink(name));
 
 /** Render the members of a job's gang. The API lists their details only for the work item's latest gang. */
 function gangSection(job, latestMembers) {
@@ -103,7 +103,7 @@ export const job = {
     const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
     return [
       h("header", { class: "view-header" },
-        h("div", null, h("h1", null, fullName(describeJob(name)), " ", jobStatus(record.actual)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
+        h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record.actual)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
         isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
       record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
       details(record, item),

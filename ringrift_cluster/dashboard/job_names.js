@@ -1,68 +1,61 @@
-// Readable names for the work items and jobs that the pipeline creates. An ID that a user chose is shown as it is.
+// Readable names for work items and jobs. The server derives them, because an ID says nothing about its item.
 
+import { read } from "./api.js";
 import { h, withInlineCode } from "./dom.js";
-import { capitalize, shortenDigests } from "./text.js";
+import { shortenDigests } from "./text.js";
 
-const repetition = (number) => (Number(number) % 1000 ? `, run ${(Number(number) % 1000) + 1}` : "");
-const batch = (number) => `, batch ${Number(number) + 1}`;
+/** The number of IDs per request, whose URL has a limited length. */
+const IDS_PER_REQUEST = 50;
+const MAX_CACHED_NAMES = 5000;
+/** The server's {name, config, is_job} by ID, or null for a word that is no ID. */
+const names = new Map();
+const requestedIds = new Set();
 
-/** The forms of generated IDs, each with a function that names the item. The first group of a form is the config. */
-const ID_FORMS = [
-  [/^selfplay-(.+)-(\d+)$/, (number) => `Self-play ${number}`],
-  [/^initial-(.+)-(\d+)$/, (number) => `First model${repetition(number)}`],
-  [/^training-(.+)-(g\d+)-(\d+)(?:-(.+))?$/, (model, number, step) => `${capitalize(step ?? "training")} ${model}${repetition(number)}`],
-  [/^gauntlet-(.+)-(g\d+)-[0-9a-f]{8}-[0-9a-f]{8}-t\d+-(\d+)$/, (model, number) => `Gating ${model}${batch(number)}`],
-  [/^gauntlet-(.+)-equal-time-(g\d+)-t\d+-(\d+)$/, (model, number) => `Equal-time test ${model}${batch(number)}`],
-  [/^validation-(.+)-[0-9a-f]{16}(?:-.+)?$/, () => "Check of a new model"],
-  [/^equal-(.+?)-[0-9a-f]{12}-.+$/, () => "Calibration match"],
-  [/^watch-(.+)-(g\d+)-[0-9a-f]{8}-[0-9a-f]{8}-(\d+)$/, (model, number) => `Regression test ${model}${batch(number)}`],
-  [/^rating-(.+?)-[0-9a-f]{12}-[0-9a-f]{12}-.+$/, () => "Rating match"],
-  [/^rating-(.+?)-[0-9a-f]{12}-(.+)-\d+-\d+$/, (baseline) => `Rating match against ${baseline}`],
-];
-
-/** The generated IDs that name no config. A test is identified by the first digits of its ID, as in the list of tests. */
-const ID_FORMS_WITHOUT_CONFIG = [
-  [/^audit\/[0-9a-f]{24}$/, () => "Audit of a match"],
-  [/^test-([0-9a-f]{8})[0-9a-f]{24}\/test-(\d+)$/, (test, number) => `A/B test ${test}${batch(number)}`],
-  [/^gauntlet-([0-9a-f]{8})[0-9a-f]{24}-(\d+)$/, (test, number) => `Gating test ${test}${batch(number)}`],
-];
-
-/** Return {name, config} for the ID of a work item, such as "Training g4". `config` is empty if the ID names none. */
-export function describeWork(workId) {
-  for (const [pattern, formatName] of ID_FORMS) {
-    const [, config, ...parts] = pattern.exec(workId) ?? [];
-    if (config) return { name: formatName(...parts), config };
-  }
-  for (const [pattern, formatName] of ID_FORMS_WITHOUT_CONFIG) {
-    const match = pattern.exec(workId);
-    if (match) return { name: formatName(...match.slice(1)), config: "" };
-  }
-  return { name: shortenDigests(workId), config: "" };
+function lookUp(id) {
+  if (!names.has(id)) requestedIds.add(id);
+  return names.get(id);
 }
 
-/** Return {name, config} for the ID of a job, such as "Training g4, attempt 2". */
-export function describeJob(jobId) {
-  const [, workId = jobId, attempt = 1, rank] = /^(.+)\.(\d+)(?:\.r(\d+))?$/s.exec(jobId) ?? [];
-  const { name, config } = describeWork(workId);
-  return { name: `${name}${attempt > 1 ? `, attempt ${attempt}` : ""}${rank ? `, rank ${rank}` : ""}`, config };
+/** Fetch the names that were missing since the last call, and return whether any has arrived. */
+export async function loadRequestedNames() {
+  const ids = [...requestedIds];
+  requestedIds.clear();
+  if (names.size > MAX_CACHED_NAMES) names.clear();
+  let hasNewNames = false;
+  for (let start = 0; start < ids.length; start += IDS_PER_REQUEST) {
+    const batch = ids.slice(start, start + IDS_PER_REQUEST);
+    // The IDs stay on display, and the next drawing asks for their names again.
+    const response = await read(`work_names?ids=${encodeURIComponent(batch.join(","))}`).catch(() => null);
+    if (!response) break;
+    for (const id of batch) names.set(id, Object.hasOwn(response.names, id) ? response.names[id] : null);
+    hasNewNames ||= batch.some((id) => names.get(id));
+  }
+  return hasNewNames;
+}
+
+/** Return {name, config} for the ID of a work item or job, such as "Training g4". An unknown ID is shown as it is. */
+export function describeWork(id) {
+  const { name, config } = lookUp(id) ?? { name: id, config: "" };
+  return { name: shortenDigests(name), config };
 }
 
 /** Join a name and its config, for places that do not show the config separately. */
 export const fullName = ({ name, config }) => (config ? `${name} (${config})` : name);
 
-const namedLink = (viewName, id, description, withConfig) =>
-  h("a", { href: `#${viewName}/${encodeURIComponent(id)}`, title: id }, withConfig ? fullName(description) : description.name);
+const namedLink = (viewName, id, withConfig) =>
+  h("a", { href: `#${viewName}/${encodeURIComponent(id)}`, title: id }, withConfig ? fullName(describeWork(id)) : describeWork(id).name);
 
-export const jobLink = (jobId, { withConfig = false } = {}) => namedLink("job", jobId, describeJob(jobId), withConfig);
-export const workLink = (workId, { withConfig = false } = {}) => namedLink("work", workId, describeWork(workId), withConfig);
+export const jobLink = (jobId, { withConfig = false } = {}) => namedLink("job", jobId, withConfig);
+export const workLink = (workId, { withConfig = false } = {}) => namedLink("work", workId, withConfig);
 
-const GENERATED_ID = /(?<![\w./-])((?:selfplay|initial|training|gauntlet|watch|rating|validation|equal)-[\w.-]*\w)/;
+/** A word with at least two hyphens, which may be an ID. */
+const POSSIBLE_ID = /(?<![\w./-])(\w[\w.]*-[\w.]*-[\w.-]*\w)/;
 
-function linkIfGenerated(id) {
-  if (describeWork(id).config) return workLink(id, { withConfig: true });
-  return describeJob(id).config ? jobLink(id, { withConfig: true }) : id;
+function linkIfGenerated(word) {
+  const description = lookUp(word);
+  return description?.config ? namedLink(description.is_job ? "job" : "work", word, true) : word;
 }
 
 /** Render a message of the server. Generated IDs become links with readable names, except inside a command. */
 export const withJobLinks = (message) => withInlineCode(shortenDigests(message)).map((part) =>
-  (typeof part === "string" ? part.split(GENERATED_ID).map((text, index) => (index % 2 ? linkIfGenerated(text) : text)) : part));
+  (typeof part === "string" ? part.split(POSSIBLE_ID).map((text, index) => (index % 2 ? linkIfGenerated(text) : text)) : part));

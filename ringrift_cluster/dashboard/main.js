@@ -10,6 +10,7 @@ import { config } from "./config.js";
 import { curves } from "./curves.js";
 import { games } from "./games.js";
 import { job } from "./job.js";
+import { loadRequestedNames } from "./job_names.js";
 import { items, jobs } from "./jobs.js";
 import { model } from "./model.js";
 import { models } from "./models.js";
@@ -121,6 +122,7 @@ function draw() {
   render(byId("foot"), store.status && footer(store.status));
   document.body.classList.toggle("stale", Boolean(banner) && !isLive);
   document.title = `${banner ? "✕ " : alerts.length ? `(${alerts.length}) ` : ""}${store.status ? `${store.status.node_id} · ` : ""}ringrift-cluster`;
+  loadRequestedNames().then((hasNewNames) => hasNewNames && draw());
 }
 
 let pollTimer = 0;
@@ -133,7 +135,12 @@ async function pollAndDraw() {
   if (document.hidden || isPolling) return;
   isPolling = true;
   await poll(VIEWS[view.viewName].sources());
-  if (!store.error) await loadViewData();
+  if (!store.error) {
+    await loadViewData();
+    // Building the view requests the names of new jobs, which would otherwise be drawn as IDs for a moment.
+    viewContent();
+    await loadRequestedNames();
+  }
   isPolling = false;
   if (store.error?.status === 401 && location.hash !== "#token" && !byId("detail").open) location.hash = "#token";
   draw();

@@ -4,7 +4,7 @@ import { h, table } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
 import { hasScope } from "./polling.js";
 import { withWorkDefaults } from "./api_defaults.js";
-import { describeJob, describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
+import { describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
 import { jobStatus, workStatus } from "./jobs.js";
 import { capitalizeMessage, formatCounts, join, number } from "./text.js";
 import { ago, definitionList, link, valueList } from "./widgets.js";
@@ -74,7 +74,7 @@ export async function stopDialog(name, actionForm) {
     return `#job/${encodeURIComponent(name)}`;
   };
   return {
-    title: `Stop ${fullName(describeJob(name))}`,
+    title: `Stop ${fullName(describeWork(name))}`,
     body: [h("p", null, "The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued."), actionForm("Stop job", stop, { danger: true })],
   };
 }

@@ -7,7 +7,11 @@ from bisect import bisect_left
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.branches import describe_settings_conflict
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
-from ringrift_cluster.controllers.training.train import choose_stage_id, find_unfinished_training_item
+from ringrift_cluster.controllers.training.train import (
+    choose_stage_id,
+    find_training_with_unchanged_model,
+    find_unfinished_training_item,
+)
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_items import (
     build_initial_series,
@@ -99,7 +103,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return retry
     if new_games < config.training.games_between:
         needed = config.training.games_between - new_games
-        return f"waiting for {needed} more game{'s' * (needed != 1)}"
+        wait = f"waiting for {needed} more game{'s' * (needed != 1)}"
+        if unchanged := find_training_with_unchanged_model(state, key):
+            return f"{wait}, or for a change of the config; in {unchanged.work}, {unchanged.reason}"
+        return wait
     if not queries.champion_digest(state, key) and key not in state.index.models:
         return "waiting for the first model"
     if (waiting := len(list_untested_candidates(state, key))) >= config.training.max_candidates:

@@ -85,6 +85,17 @@ class NetworkView(Struct, frozen=True):
     attempt: str = ""
 
 
+class HeadView(Struct, frozen=True):
+    """The model and the training state from which a config's next training job starts."""
+
+    #: The digest of the model.
+    model: str
+    #: The short display name of the model, such as `g12`.
+    name: str
+    #: The digest of the training state. Empty if the job starts without one.
+    state: str = ""
+
+
 class ConfigView(Struct, frozen=True, kw_only=True):
     """A config or a running experiment branch. A branch shares the pause and the limits of its parent."""
 
@@ -119,6 +130,8 @@ class ConfigView(Struct, frozen=True, kw_only=True):
     network: NetworkView | None = None
     #: The known defects of the config's game.
     warnings: list[str] = []
+    #: Null if the config has no model from which training could continue.
+    head: HeadView | None = None
 
 
 class ConfigList(Struct, frozen=True):

@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
 from ringrift_cluster.protocol.champions import ChampionPeriodView
+from ringrift_cluster.protocol.configs import HeadView
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Derivation, Model
 from statemachine.types import Digest, Id, Short
@@ -93,6 +94,8 @@ class ModelView(Struct, frozen=True):
     currency: str = "USD"
     #: The periods in which the model was champion of its config or of that config's parent, oldest first.
     periods: list[ChampionPeriodView] = []
+    #: The head of the model's config. Null if the config trains no models.
+    head: HeadView | None = None
 
 
 #: A model name: `champion`, a generation such as `g12`, or at least 6 leading digits of a sha256.

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct, structs
 
-from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds
+from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds, View
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
@@ -213,6 +213,28 @@ class WorkView(Struct, frozen=True):
     members: list[Job] = []
     #: The ISO 4217 code of the currency of `derivation.cost`.
     currency: str = "USD"
+    #: A readable name, such as `Gating g2, batch 1`. It is the ID if a user has added the item.
+    name: str = ""
+
+
+class WorkNamesQuery(View, frozen=True, kw_only=True):
+    ids: Annotated[str, Meta(max_length=8_192, description="Comma-separated IDs of work items and jobs.")] = ""
+
+
+class WorkName(Struct, frozen=True):
+    """The readable name of a work item or job."""
+
+    #: Such as `Training g4, attempt 2`. It starts with the item's ID if a user has added the item.
+    name: str
+    #: The config to show beside the name. Empty if a user has added the item.
+    config: str
+    is_job: bool
+
+
+class WorkNames(Struct, frozen=True):
+    """Readable names by ID. IDs that belong to no work item or job are omitted."""
+
+    names: dict[str, WorkName]
 
 
 class QueueStatus(Struct, frozen=True):

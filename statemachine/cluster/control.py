@@ -1,4 +1,4 @@
-"""Cluster-wide transitions: the clock, settings, pausing, voters, the feature level and idempotent requests."""
+"""Cluster-wide transitions: the clock, settings, pausing, voters and idempotent requests."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine.accounting import prices
-from statemachine.champions.periods import store_inferred_periods
-from statemachine.cluster import pinned_versions, tokens, tombstones
+from statemachine.cluster import pinned_versions, tombstones
 from statemachine.cluster.active_time import update_active_time_of_all_configs
 from statemachine.cluster.stage_needs import update_needs_of_unfinished_items
 from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
@@ -18,12 +17,11 @@ from statemachine.commands.cluster import (
     ChangeSetting,
     ConfigureVoters,
     PauseCluster,
-    RaiseFeatureLevel,
     RecordAuditEvent,
 )
 from statemachine.commands.configs import ChangeConfig
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import CHAMPION_PERIODS, EVENT_DETAILS, PRICE_HISTORY, REGISTRATION_DEADLINES
+from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -33,8 +31,6 @@ from statemachine.txn import Txn
 
 #: The cluster clock never moves further than this in one entry.
 MAX_STEP_MS = 2_000
-#: Maximum number of nodes listed in an error message.
-MAX_NAMED = 10
 #: The audit event that records which token was used for a command.
 OPERATOR_ACTED = "OperatorActed"
 
@@ -157,36 +153,6 @@ def nodes_below_feature_level(state: State, level: int) -> list[Peer]:
         for peer, row in state.peers.items()
         if row.facts.feature_level < level and (row.status is not PeerStatus.DEAD or peer in voters)
     ]
-
-
-@handles(RaiseFeatureLevel)
-def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
-    cluster = txn.cluster
-    if cmd.level < cluster.feature_level:
-        raise Refused(
-            Code.ILLEGAL_TRANSITION,
-            f"cannot lower the feature level from {cluster.feature_level} to {cmd.level}",
-        )
-    outdated = nodes_below_feature_level(txn.state, cmd.level)
-    if outdated:
-        names = ", ".join(
-            f"{row.peer!r} (release {row.facts.release or 'unknown'}, level {row.facts.feature_level})"
-            for row in outdated[:MAX_NAMED]
-        )
-        more = f" and {len(outdated) - MAX_NAMED} more" if len(outdated) > MAX_NAMED else ""
-        raise Refused(
-            Code.CONFLICT, f"feature level {cmd.level} is not supported by {names}{more}; upgrade or remove them first"
-        )
-    if cmd.level != cluster.feature_level:
-        txn.cluster = replace(cluster, feature_level=cmd.level)
-        txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
-        if cluster.feature_level < PRICE_HISTORY <= cmd.level:
-            prices.initialize_price_histories(txn)
-        if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
-            tokens.set_expiry_on_unused_ephemeral_tokens(txn)
-        if cluster.feature_level < CHAMPION_PERIODS <= cmd.level:
-            store_inferred_periods(txn)
-    return cmd.level
 
 
 def stored_request_result(txn: Txn, cmd: IdempotentCommand) -> Done | None:

@@ -124,6 +124,7 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
         txn.standings,
         txn.champion_periods,
         txn.config_controls,
+        txn.training_lines,
         txn.totals,
         txn.paces,
         txn.speeds,

@@ -52,8 +52,7 @@ def _infer_origin_from_item_id(name: str, config: str, *, is_in_test: bool) -> R
         training = name.removesuffix(f"-{stage}") if stage else name
         return RowOrigin(Creator.PIPELINE, purpose, training, int(match[2]), int(match[1]), stage)
     if purpose is not None:
-        generation = _GENERATION.match(rest)
-        return RowOrigin(Creator.PIPELINE, purpose, group, number, int(generation[1]) if generation else 0)
+        return RowOrigin(Creator.PIPELINE, purpose, group, number, _read_generation(rest))
     if name.startswith(_AUDIT):
         return RowOrigin(Creator.PIPELINE, Purpose.AUDIT, group, number)
     if is_in_test:
@@ -76,8 +75,13 @@ def _split_loop_id(name: str, config: str) -> tuple[Purpose | None, str]:
 
 
 def infer_gauntlet_origin(name: str, config: str) -> RowOrigin:
-    purpose, _ = _split_loop_id(name, config)
-    return _REQUESTED if purpose is None else RowOrigin(Creator.PIPELINE, purpose)
+    purpose, rest = _split_loop_id(name, config)
+    return _REQUESTED if purpose is None else RowOrigin(Creator.PIPELINE, purpose, generation=_read_generation(rest))
+
+
+def _read_generation(text: str) -> int:
+    match = _GENERATION.match(text)
+    return int(match[1]) if match else 0
 
 
 def infer_plan_origin(name: str) -> RowOrigin:

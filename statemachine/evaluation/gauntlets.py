@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2, ResumeGauntlet, StartGauntlet
+from statemachine.commands.origins import Creator
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
@@ -25,8 +26,8 @@ from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
     record_gauntlet_that_failed_to_run,
-    reject_candidate,
 )
+from statemachine.models.rejections import reject_candidate
 from statemachine.reasons import build_reason_code_field
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
@@ -139,10 +140,19 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     if not txn.cluster.supports(REPEATABLE_GATING):
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
-    elif participant_model_digest(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):
+    elif _is_played_against_champion(txn.state, gauntlet):
         _apply_verdict_to_candidate(txn, gauntlet, verdict, cmd.evidence)
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
+
+
+def _is_played_against_champion(state: State, gauntlet: Gauntlet) -> bool:
+    """Return whether a verdict concerns the candidate. Only an administrator may give the champion another harness."""
+    spec = gauntlet.spec
+    champion, config = state.index.champions.get(spec.config), state.config(spec.config)
+    if gauntlet.origin and gauntlet.origin.creator is Creator.USER and config is not None:
+        return spec.opponent == f"{champion}@{config.gate.harness}"
+    return participant_model_digest(spec.opponent) == champion
 
 
 def _apply_verdict_to_candidate(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evidence) -> None:

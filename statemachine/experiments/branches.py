@@ -37,7 +37,9 @@ from statemachine.feature_levels import (
     LATE_TAKEOVER_UNDO,
 )
 from statemachine.models import registry as model_registry
+from statemachine.models import training_line
 from statemachine.models.networks import find_growth_attempt_of_model
+from statemachine.models.rejections import reject_candidate
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.figures import Spent, Totals
@@ -97,6 +99,7 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
+    training_line.start_branch_line(txn, key, champion)
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
@@ -276,6 +279,8 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
     if champion_to_restore:
         rollback = RollbackModel(parent, champion_to_restore, previous, cmd.reason)
         model_registry.roll_back_champion(txn, rollback, PeriodCause.BRANCH_ROLLBACK)
+    if takeover.model is not None and takeover.before:
+        training_line.undo_branch_promotion(txn, parent, takeover.champion)
 
     champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     is_still_parent_champion = previous == takeover.champion and not champion_to_restore
@@ -312,13 +317,18 @@ def _is_champion_from_attempt(txn: Txn, branch: Branch) -> bool:
     if not branch.growth:
         return False
     parent = branch.spec.parent
-    attempt = find_growth_attempt_of_model(txn.state, txn.state.index.champions[parent])
-    if attempt is not None and attempt.taken_over is not None and attempt.seq > branch.seq:
+    champion = txn.state.index.champions[parent]
+    attempt = find_growth_attempt_of_model(txn.state, champion)
+    if attempt is None:
+        # A restore can lose the row of a later attempt. The models that are recovered from it join the current line.
+        first_model = training_line.find_first_model_of_line(txn.state, parent, champion)
+        return branch.taken_over is not None and first_model == branch.taken_over.champion
+    if attempt.taken_over is not None and attempt.seq > branch.seq:
         raise Refused(
             Code.CONFLICT,
             f"the network of {parent} has grown again since {branch.branch}; roll back {attempt.branch} first",
         )
-    return attempt is not None and attempt.branch == branch.branch
+    return attempt.branch == branch.branch
 
 
 def _have_training_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) -> bool:
@@ -326,8 +336,7 @@ def _have_training_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoR
     state = txn.state
     if not txn.cluster.supports(LATE_TAKEOVER_UNDO) or txn.now_ms < takeover.at_ms + state.retention.work_ms:
         return False
-    template = state.template(state.configs()[parent].training.stage.template)
-    return template is not None and template.state
+    return state.keeps_training_state(parent)
 
 
 def _update_setting_version_in_undo_records(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
@@ -365,9 +374,10 @@ def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str])
     index, reason = txn.state.index, stored_texts.BRANCH_RESTARTED.render(txn, source=like)
     _cancel_open_work(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
-        model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
+        reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
     model_registry.demote_champion(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
     record_champion(txn, branch, index.champions.get(like, ""), PeriodCause.INHERITED, f"the champion of {like}")
+    training_line.start_branch_line(txn, branch, index.champions.get(like, ""))
     _mark_branch_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

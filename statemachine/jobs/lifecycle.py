@@ -27,6 +27,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
 from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, start_failures
+from statemachine.models import training_line
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.transitions import handles
@@ -237,6 +238,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
+    if cmd.outputs:
+        training_line.record_training_result(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:

@@ -44,6 +44,16 @@ def get_model_lineage(state: State, digest: str) -> Derivation | None:
     return build_lineage_record(state, *producer, digest) if producer is not None else None
 
 
+def get_training_state_digest(state: State, model: Model) -> str:
+    """Return the digest of a model's state, or "". A stopped job leaves none, so its model inherits the input state."""
+    if model.state:
+        return model.state
+    derivation = state.derivations.get(model.digest)
+    if derivation is None:
+        return ""
+    return derivation.state or ""
+
+
 def find_training_job_of_model(state: State, model: Model) -> tuple[Work, Job] | None:
     """Return the work item and job that produced a model, or None if they were deleted or the model was imported."""
     return next(iter(find_jobs_that_produced_model(state, model)), None)

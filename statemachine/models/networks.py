@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from statemachine.schema.branches import Branch
 from statemachine.schema.models import Model
 from statemachine.state import State
@@ -13,15 +15,21 @@ def list_growth_attempts(state: State, config: str) -> list[Branch]:
     return sorted(attempts, key=lambda branch: branch.seq)
 
 
+def iter_model_and_ancestors(state: State, digest: str) -> Iterator[str]:
+    """Yield a model, its parent, and so on. A job can produce the weights of its own ancestor, which forms a cycle."""
+    visited = set()
+    while digest in state.models:
+        yield digest
+        if digest in visited:
+            return
+        visited.add(digest)
+        digest = state.models[digest].parent
+
+
 def find_first_ancestor(state: State, digest: str) -> Model:
     """Return the untrained or imported model from which a model descends."""
-    model = state.models[digest]
-    # A job can produce the weights of its own ancestor, so the parents may form a cycle.
-    visited = set()
-    while model.parent in state.models and model.digest not in visited:
-        visited.add(model.digest)
-        model = state.models[model.parent]
-    return model
+    *_, first_ancestor = iter_model_and_ancestors(state, digest)
+    return state.models[first_ancestor]
 
 
 def find_growth_attempt_of_model(state: State, digest: str) -> Branch | None:

@@ -15,13 +15,15 @@ from msgspec.structs import replace
 from statemachine.accounting.usage import config_totals
 from statemachine.champions.periods import record_champion
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
+from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
-    EVENT_DETAILS,
     MODELS_SHARED_BY_BRANCHES,
     PROMOTION_OF_REJECTED_MODELS,
     UNGATED_PROMOTION,
 )
+from statemachine.models import training_line
+from statemachine.origins import get_model_origin
 from statemachine.schema.champions import PROMOTION_CAUSES, PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
@@ -94,6 +96,7 @@ def _accept_duplicate_model_from_branch(txn: Txn, model: Model, config: str) -> 
     if config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
         record_champion(txn, config, model.digest, PeriodCause.INHERITED)
+        training_line.start_branch_line(txn, config, model.digest)
         return True
     return config in index.champions
 
@@ -117,7 +120,9 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
     totals = config_totals(txn, cmd.config)
     spent = {} if totals.spent is UNSET else {"spent": totals.spent}
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
-    record_champion(txn, cmd.config, cmd.model, cause or PROMOTION_CAUSES[cmd.evidence.kind], cmd.evidence.note)
+    cause = cause or PROMOTION_CAUSES[cmd.evidence.kind]
+    record_champion(txn, cmd.config, cmd.model, cause, cmd.evidence.note)
+    training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     if champion:
         txn.totals.put(cmd.config, replace(totals, promotions=totals.promotions + 1))
     txn.emit(
@@ -223,6 +228,7 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = Period
     demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)
+    training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     return {"model": cmd.model, "previous": champion}
 
@@ -252,15 +258,6 @@ def reject_after_baseline_check(txn: Txn, cmd: RefuseModel) -> bool:
     return True
 
 
-def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
-    model = txn.models.require(digest)
-    if model.status is ModelStatus.CANDIDATE:
-        evidence_fields = {"evidence": evidence} if txn.cluster.supports(EVENT_DETAILS) else {}
-        txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
-        event_fields = txn.event_details_if_supported(reason=evidence.note, games=str(evidence.games))
-        txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
-
-
 def record_gauntlet_that_failed_to_run(txn: Txn, digest: str, reason: str) -> None:
     """Record that a candidate model's gauntlet failed to run. This is not a verdict, so the model stays a candidate."""
     model = txn.models.require(digest)
@@ -282,6 +279,15 @@ def find_gauntlet_that_promoted_model(state: State, model: Model) -> Gauntlet | 
     if not model.promoted_at_ms or model.evidence is None:
         return None
     return state.gauntlets.get(model.evidence.gauntlet)
+
+
+def may_skip_gating_match(state: State, digest: str) -> bool:
+    """Return whether a controller may promote a model untested. A `submit` token cannot produce such a model."""
+    origin = get_model_origin(state.artifacts, state.models[digest])
+    if origin.creator is Creator.USER:
+        return origin.purpose is Purpose.IMPORT
+    # Any `submit` token can start a search, whose items the leader queues.
+    return origin.creator is Creator.UNKNOWN or origin.purpose is not Purpose.SEARCH
 
 
 def is_initial_champion(model: Model) -> bool:

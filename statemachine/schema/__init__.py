@@ -30,6 +30,7 @@
     option_searches  search id           OptionSearch        clients, reported values
     config_controls  config              ConfigControl       operators, the controller of pause limits
     tombstones  group/name               Tombstone           the deletion of a config or template
+    training_lines  config               TrainingLines       completed training jobs, changes of a champion
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -57,6 +58,7 @@ from statemachine.feature_levels import (
     RESOURCE_DELETION,
     SPEED_MEASUREMENT,
     TEST_CONDITIONS,
+    TRAINING_LINES,
     USAGE_ACCOUNTING,
 )
 from statemachine.schema.artifacts import Artifact
@@ -77,6 +79,7 @@ from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.tokens import Token
+from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
 
 if not TYPE_CHECKING:  # pragma: no branch
@@ -116,6 +119,7 @@ TABLES: dict[str, type[Struct]] = {
     "option_searches": OptionSearch,
     "config_controls": ConfigControl,
     "tombstones": Tombstone,
+    "training_lines": TrainingLines,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -133,6 +137,7 @@ TABLE_LEVELS: dict[str, int] = {
     "option_searches": OPTION_SEARCHES,
     "config_controls": CONFIG_CONTROLS,
     "tombstones": RESOURCE_DELETION,
+    "training_lines": TRAINING_LINES,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -166,4 +171,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "option_searches": attrgetter("search"),
     "config_controls": attrgetter("config"),
     "tombstones": attrgetter("resource"),
+    "training_lines": attrgetter("config"),
 }

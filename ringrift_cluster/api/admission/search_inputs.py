@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from msgspec.structs import replace
+
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.controllers.experiments.searches import WEIGHTS
-from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
+from ringrift_cluster.controllers.experiments.searches import WEIGHTS, build_candidate_evaluation_params
+from ringrift_cluster.controllers.work_defaults import apply_work_defaults, rename_obsolete_params
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.settings.templates import Template
+from statemachine.state import State
+from statemachine.types import Dimension
 from statemachine.work.project_versions import BUILT_IN
 
 #: The node reads these parameters itself, to name the players of a match and to build their code versions.
@@ -20,6 +24,13 @@ NODE_PARAMS = frozenset({"participant_a", "participant_b"})
 SPEC_REFERENCES = ("spec.json", "RINGRIFT_SPEC", "{job_dir}")
 #: Texts that identify the programs of this package, none of which reads its parameters from spec.json.
 OWN_PROGRAMS = (BUILT_IN, "{adapters}")
+
+
+def build_sample_evaluation(state: State, evaluation: AddWork, space: Sequence[Dimension]) -> AddWork:
+    """Return the work item of an arbitrary candidate, which can be checked against its template."""
+    sample_values = {dimension.name: dimension.choices[0] if dimension.choices else "0" for dimension in space}
+    params = build_candidate_evaluation_params(evaluation, sample_values)
+    return apply_work_defaults(state, replace(evaluation, params=params))
 
 
 def check_search_inputs(template: Template, item: AddWork, dimensions: Sequence[str], params: Collection[str]) -> str:

@@ -18,6 +18,7 @@ from ringrift_cluster.api.admission.config_parameters import (
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
+from ringrift_cluster.api.model_rows import build_head_view
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
@@ -144,6 +145,7 @@ def _build_config_view(state: State, key: str) -> ConfigView:
         clock_ms=state.now_ms,
         warnings=list_game_defects(config),
         network=build_network_view(state, key),
+        head=build_head_view(state, key),
     )
 
 

@@ -13,6 +13,7 @@ from ringrift_cluster.api.admission.players import (
 )
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.model_rows import build_head_view
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
@@ -100,7 +101,8 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
     )
     obstacle = reproductions.explain_why_not_reproducible(state, model)
     periods = list_periods_of_models(state, {model.config, state.index.root_config(model.config)}, {model.digest})
-    return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency, periods)
+    currency, head = state.billing.currency, build_head_view(state, model.config)
+    return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, currency, periods, head)
 
 
 def _summarize_results_by_opponent(state: State, model: Model, opponent: str) -> list[Opponent]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
@@ -34,18 +33,16 @@ from ringrift_cluster.protocol.player_tests import (
     PlayerTestResult,
 )
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.commands.origins import Purpose
 from statemachine.errors import Code
 from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
+from statemachine.generated_ids import shorten_random_id
 from statemachine.models.registry import participant_model_digest
+from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
 router = APIRouter(tags=["tests"], route_class=ApiRoute)
-
-#: The ID of a test that the pipeline has started.
-PIPELINE_ID = re.compile(r"(?:gauntlet|watch)-.+-(g[0-9]+)-[0-9a-f]{8}-[^-]{1,8}(?:-t[0-9]+)?")
-#: An ID that a client or a node has generated. The group is long enough to tell such IDs apart.
-GENERATED_ID = re.compile(r"((?:[a-z]+-)?[0-9a-f]{8})[0-9a-f]{24}")
 
 
 class _Snapshot(NamedTuple):
@@ -144,11 +141,11 @@ def _name_tests(tests: dict[str, TwoPlayerTest]) -> dict[str, str]:
     names = {}
     uses: Counter[str] = Counter()
     for test_id, test in tests.items():
-        short_id = test_id
-        if isinstance(test, Gauntlet) and (match := PIPELINE_ID.fullmatch(test_id)):
-            short_id = f"{player_tests.classify_gauntlet_kind(test)}-{match[1]}"
-        elif match := GENERATED_ID.fullmatch(test_id):
-            short_id = match[1]
+        origin = get_test_origin(test)
+        if isinstance(test, Gauntlet) and origin.purpose in (Purpose.GATING, Purpose.REGRESSION_CHECK):
+            short_id = f"{player_tests.classify_gauntlet_kind(test)}-g{origin.generation}"
+        else:
+            short_id = shorten_random_id(test_id)
         name = f"{test.spec.config}/{short_id}"
         uses[name] += 1
         names[test_id] = name if uses[name] == 1 else f"{name}.{uses[name]}"

@@ -10,7 +10,7 @@ from fastapi import APIRouter, Response
 from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
-from ringrift_cluster.api.attribution import admit_command
+from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
@@ -107,7 +107,9 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
 
     The body is a msgpack array of binary strings, each of which is one encoded command.
 
-    Each command requires the same token scope as its dedicated route. Errors are returned as JSON problem documents.
+    Each command requires the same token scope as its dedicated route, and a `submit` token can send only what such a
+    route accepts. Errors are returned as JSON problem documents.
+
     Commands are idempotent by ID, so it is safe to resend them after an `outcome_unknown` error. An empty array acts as
     a barrier: the returned index follows all previously acknowledged writes.
     """
@@ -118,6 +120,7 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
         raise Problem(Code.INVALID, f"invalid body: expected a msgpack array of binary strings: {error}") from None
     if len(commands) > MAX_COMMANDS:
         raise Problem(Code.INVALID, f"the proposal has {len(commands)} commands; the limit is {MAX_COMMANDS}")
+    authorizer, state = call.services.authorizer, call.services.replica.live_state()
     for number, data in enumerate(commands):
         if len(data) > MAX_COMMAND_BYTES:
             raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
@@ -125,8 +128,8 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
             checked = commands[number] = ValidatedCommandBytes(data)
         except msgspec.MsgspecError as error:
             raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
-        admitted_command = admit_command(call, checked.command)
-        if admitted_command != checked.command:
+        admitted_command = admit_encoded_command(authorizer, call.caller, state, checked.command)
+        if admitted_command is not checked.command:
             commands[number] = encode_command(admitted_command)
     proposed: CommittedProposal = await call.services.replica.propose(commands, timeout_s=query.timeout)
     call.index = proposed.index

@@ -16,7 +16,7 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import option_search_views
 from ringrift_cluster.api.admission.config_warnings import list_unused_parameter_warnings
 from ringrift_cluster.api.admission.option_searches import build_option_search, find_base_of_request
-from ringrift_cluster.api.admission.search_inputs import check_search_inputs
+from ringrift_cluster.api.admission.search_inputs import build_sample_evaluation, check_search_inputs
 from ringrift_cluster.api.admission.work import (
     apply_config_defaults,
     build_add_work_command,
@@ -206,15 +206,13 @@ def _check_evaluation(state: State, body: SearchStart, search: StartSearch) -> s
         return ""
     if search.evaluation is None:
         return describe_external_evaluation(state, search)
-    sample_values = {dimension.name: dimension.choices[0] if dimension.choices else "0" for dimension in search.space}
-    sample_params = build_candidate_evaluation_params(search.evaluation, sample_values)
-    sample_item = apply_config_defaults(state, replace(search.evaluation, params=sample_params))
+    sample_item = build_sample_evaluation(state, search.evaluation, search.space)
     note = describe_external_evaluation(state, search)
     template = state.template(sample_item.template)
     if template is not None and not body.force:
         given_params = search.evaluation.params if body.evaluation is not None else {}
         item = replace(search.evaluation, template=sample_item.template)
-        note = check_search_inputs(template, item, list(sample_values), given_params)
+        note = check_search_inputs(template, item, [dimension.name for dimension in search.space], given_params)
     if error := validate_item_against_template(state, sample_item):
         raise Problem(Code.INVALID, error)
     return note

@@ -25,6 +25,7 @@ from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute, CustomBodyDecoder
+from ringrift_cluster.api.work_names import find_work_name, name_item
 from ringrift_cluster.api.writes import REQUEST_ID, choose_resource_id, commit_command, commit_deduplicated, propose
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View
@@ -45,6 +46,8 @@ from ringrift_cluster.protocol.work import (
     Retry,
     WorkFilter,
     WorkItems,
+    WorkNames,
+    WorkNamesQuery,
     WorkView,
     fill_in_spec_defaults,
 )
@@ -265,6 +268,12 @@ def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     return WorkItems([fill_in_spec_defaults(item) for item in page], cursor)
 
 
+@router.get("/work_names", dependencies=[READ])
+def get_work_names(state: CurrentState, query: Query[WorkNamesQuery]) -> WorkNames:
+    """Convert the IDs of work items and jobs to readable names such as `Gating g2, batch 1`."""
+    return WorkNames({key: name for key in split_commas(query.ids) if (name := find_work_name(state, key))})
+
+
 #: Maximum number of jobs included in the response for one work item.
 MAX_LISTED_JOBS = 20
 
@@ -288,4 +297,5 @@ def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> Work
     )
     why = SchedulingExplainer(state).explain_item(item)
     job = state.jobs.get(item.job)
-    return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, state.billing.currency)
+    currency, name = state.billing.currency, name_item(state, item)
+    return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name)

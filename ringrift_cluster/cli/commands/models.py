@@ -32,6 +32,7 @@ from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_conf
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_model_name, fetch_player_names
 from ringrift_cluster.cli.render.champions import format_period, format_period_start
+from ringrift_cluster.cli.render.configs import format_head
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
@@ -162,6 +163,7 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
             test_summary = _format_gauntlet_result(gauntlet, value.names)
             break
     lines.append(("test", test_summary))
+    lines.append(("head", format_head(value.head)))
     if value.missing:
         lines.append(("reproduce", f"not possible: {value.missing}"))
     for name, text in lines:

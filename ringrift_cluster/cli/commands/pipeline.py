@@ -11,7 +11,7 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
-from ringrift_cluster.cli.render.configs import format_limits, format_parameter_value, format_pause
+from ringrift_cluster.cli.render.configs import format_head, format_limits, format_parameter_value, format_pause
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView
@@ -78,6 +78,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
             "next": f"`ringrift-node resume {view.parent or view.config}`" if view.paused else "",
             "limit": format_limits(view),
             "champion": overview.champion + rating,
+            "head": format_head(view.head),
             "games": f"{overview.games:,}",
             "network": str(NetworkSize(view.network.channels, view.network.blocks)) if view.network else "",
             "growth": view.network.growth if view.network else "",

@@ -11,10 +11,12 @@ from ringrift_cluster.cli.render.job_details import build_jobs_table, format_err
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.protocol.work import WorkView
+from statemachine.commands.origins import Creator
 from statemachine.schema.work import WorkStatus
 
 #: More inputs than this are counted instead of being listed.
 MAX_LISTED_INPUTS = 4
+_CREATORS = {Creator.PIPELINE: "the pipeline", Creator.ADMIN: "an administrator", Creator.USER: "a user"}
 
 
 def format_work_item_details(value: WorkView, clock_ms: int) -> Iterator[Printable]:
@@ -40,6 +42,8 @@ def format_work_item_details(value: WorkView, clock_ms: int) -> Iterator[Printab
             "Next" if has_failed else "Log": log_command,
             "Debug locally": f"`ringrift-node jobs rerun {spec.work}`" if has_failed and value.jobs else "",
             "Retry": f"`ringrift-node jobs retry {spec.work}`" if has_failed else "",
+            "Name": "" if value.name == spec.work else value.name,
+            "Added by": _CREATORS.get(item.origin.creator, "") if item.origin else "",
             "Type": spec.work_type,
             "Config": spec.config,
             "Template": spec.template,

@@ -5,9 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.render.format import format_duration, format_time_ago
+from ringrift_cluster.cli.render.format import format_duration, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
-from ringrift_cluster.protocol.configs import ChangedValue, ConfigChanged, ConfigLimit, ConfigParameter, ConfigView
+from ringrift_cluster.protocol.configs import (
+    ChangedValue,
+    ConfigChanged,
+    ConfigLimit,
+    ConfigParameter,
+    ConfigView,
+    HeadView,
+)
 from statemachine.commands.configs import LimitKind
 
 
@@ -24,6 +31,13 @@ def format_limit(limit: ConfigLimit, currency: str) -> str:
 
 def format_limits(config: ConfigView) -> str:
     return ", ".join(format_limit(limit, config.currency) for limit in config.limits)
+
+
+def format_head(head: HeadView | None) -> str:
+    if head is None:
+        return ""
+    state = f" with the state {shorten_digest(head.state)}" if head.state else ""
+    return f"training continues from {head.name}{state}"
 
 
 def format_pause(config: ConfigView) -> str:

@@ -118,12 +118,9 @@ def build_test_items(
 
 
 def _build_origin_of_test_items(state: State, test_name: str) -> RowOrigin:
-    gauntlet = state.gauntlets.get(test_name)
-    if gauntlet is None:
-        return RowOrigin(get_test_origin(state.plans[test_name]).creator, Purpose.TEST)
-    origin = get_test_origin(gauntlet)
-    purpose = origin.purpose if is_pipeline_test(gauntlet) else Purpose.TEST
-    return RowOrigin(origin.creator, purpose, generation=state.models[gauntlet.spec.candidate].generation)
+    test = state.gauntlets.get(test_name) or state.plans[test_name]
+    origin = get_test_origin(test)
+    return origin if is_pipeline_test(test) else RowOrigin(origin.creator, Purpose.TEST)
 
 
 def _choose_groups_per_item(state: State, config: GameConfig, pairing: Pairing) -> int:

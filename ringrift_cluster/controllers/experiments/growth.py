@@ -40,7 +40,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.networks import list_growth_attempts
-from statemachine.models.registry import UNGATED, participant_model_digest
+from statemachine.models.registry import UNGATED, may_skip_gating_match, participant_model_digest
 from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -94,7 +94,8 @@ def _advance_attempt(state: State, attempt: Branch) -> list[Command]:
     if explain_growth_hold(state, parent):
         return []
     config, champion = state.configs()[key], queries.champion_digest(state, key)
-    if candidates := queries.candidate_digests(state, key):
+    candidates = [digest for digest in queries.candidate_digests(state, key) if may_skip_gating_match(state, digest)]
+    if candidates:
         evidence = Evidence(kind=UNGATED if champion else "initial", note="the newest model of the larger network")
         return [PromoteModel(key, candidates[0], champion, evidence)]
     if not champion:
@@ -145,7 +146,8 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
     name = generated_ids.skip_taken_id(test_id, state.gauntlets, state.plans)
     opponent = f"{rival}@gumbel-mcts:{_choose_simulations(config)}"
     start = build_gating_match_command(config.gate, name, attempt.branch, model.digest, opponent, config.gate.cap_games)
-    return [add_test_origin(state.cluster, start, build_pipeline_origin(Purpose.EQUAL_TIME))]
+    origin = build_pipeline_origin(Purpose.EQUAL_TIME, generation=model.generation)
+    return [add_test_origin(state.cluster, start, origin)]
 
 
 def _choose_simulations(config: GameConfig) -> int:

@@ -4,7 +4,8 @@ A gating match is an SPRT on groups of games, with a minimum number of games. A 
 yields to candidates that have not been evaluated yet. It later resumes with all of its games, which preserves the SPRT
 error rates. A match whose evaluation jobs fail does not count against the candidate and is retried later.
 
-With `gate.promote = "always"`, every candidate that is newer than the champion is promoted without a match.
+With `gate.promote = "always"`, every candidate that is newer than the champion is promoted without a match, unless
+it comes from the item of a `submit` token.
 """
 
 from __future__ import annotations
@@ -36,7 +37,12 @@ from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REPEATABLE_GATING
-from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.models.registry import (
+    UNGATED,
+    get_failed_gauntlets_of_candidate,
+    may_skip_gating_match,
+    participant_model_digest,
+)
 from statemachine.origins import (
     add_test_origin,
     build_pipeline_origin,
@@ -159,11 +165,12 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
     if not validated:
         return []
     champion = queries.champion_digest(state, key)
+    trusted = [digest for digest in validated if may_skip_gating_match(state, digest)]
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
-        return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
+        return [PromoteModel(config=key, model=digest, previous="", evidence=evidence) for digest in trusted[:1]]
     if config.gate.promote == "always":
-        for digest in validated:
+        for digest in trusted:
             is_newer = state.models[digest].seq > state.models[champion].seq
             if is_newer and is_available(state, digest):
                 evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
@@ -200,7 +207,8 @@ def _build_gating_match(state: State, key: str, config: GameConfig, candidate: s
     name = next(name for name in names if name not in state.gauntlets and name not in state.plans)
     opponent = rated_player_name(champion, config)
     test = build_gating_match_command(config.gate, name, key, candidate, opponent, config.gate.cap_games)
-    return add_test_origin(state.cluster, test, build_pipeline_origin(Purpose.GATING))
+    origin = build_pipeline_origin(Purpose.GATING, generation=state.models[candidate].generation)
+    return add_test_origin(state.cluster, test, origin)
 
 
 def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> list[Command]:

@@ -105,7 +105,8 @@ def _start_regression_check(
     test = build_gating_match_command(gate, name, champion.config, champion.digest, predecessor, gate.watch_games)
     # H0: the new champion is weaker. H1: it is as strong as its predecessor.
     test = replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)
-    return [add_test_origin(state.cluster, test, build_pipeline_origin(Purpose.REGRESSION_CHECK))]
+    origin = build_pipeline_origin(Purpose.REGRESSION_CHECK, generation=champion.generation)
+    return [add_test_origin(state.cluster, test, origin)]
 
 
 def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:

@@ -7,14 +7,12 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from statemachine import queries
-from statemachine.models.training_states import (
-    find_training_state_to_continue,
-    get_training_state_digest,
-    list_stored_training_states,
-)
+from statemachine.models.lineage import get_training_state_digest
+from statemachine.models.training_line import find_newest_step_with_state, get_training_lines
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import Model
 from statemachine.schema.peers import PeerStatus
+from statemachine.schema.training_lines import Line
 from statemachine.state import State
 from statemachine.work.availability import find_object_store_proxy_nodes
 
@@ -24,35 +22,39 @@ NEWEST_RETAINED = 2
 
 def find_model_to_continue_training(state: State, key: str) -> Model | None:
     """Return the model that a config's training continues, with the state that it continues as `state`, or None."""
-    continued = find_training_state_to_continue(state, key)
+    continued = find_newest_step_with_state(state, key)
     if continued is None:
         return None
     model = state.models.get(continued.model) or state.models.get(queries.champion_digest(state, key))
     if model is None:
         return None
-    return replace(model, state=continued.digest)
+    return replace(model, state=continued.state)
 
 
-def map_training_states_to_models(state: State, key: str) -> dict[str, str]:
-    """Map each stored state of a config, newest first, to the model that training would continue with it.
-
-    If a training job produced several models, that model is the last one.
-    """
-    return {stored.digest: stored.model for stored in list_stored_training_states(state, key)}
+def collect_models_of_training_states(state: State, key: str) -> set[str]:
+    """Return the models that training would need if it continued from one of a config's registered states."""
+    models: set[str] = set()
+    for line in get_training_lines(state, key):
+        # If a training job produced several models, training continues from the last one.
+        models_by_state = {step.state: step.model for step in reversed(line) if step.state in state.artifacts}
+        models.update(models_by_state.values())
+    return models
 
 
 def collect_training_states_to_retain(state: State) -> set[str]:
     """Return the states that training, a new branch or a reproduction may need. Configs can share identical states."""
     models = [branch.model for branch in state.branches.values() if not branch.finished_at_ms]
     retained: set[str] = set()
-    keys = set(state.index.models)
+    keys = {*state.index.models, *state.training_lines}
     keys.update(key for kind, key in state.index.artifacts if kind == TRAINING_STATE)
     for key in keys:
         champion = queries.champion_digest(state, key)
         if not _can_config_resume_training(state, key):
             models.append(champion)  # The parent may still take the branch over.
             continue
-        retained.update(_iter_newest_training_states_to_keep(state, key))
+        for position, line in enumerate(get_training_lines(state, key)):
+            # A rollback returns to the head of a replaced line.
+            retained.update(_iter_newest_states(state, line, NEWEST_RETAINED if position == 0 else 1))
         # A rollback restores the previous champion, from which a branch may then start.
         former_champions = [digest for digest in queries.champion_history(state, key) if digest != champion]
         models += former_champions[:1]
@@ -83,12 +85,12 @@ def _has_responding_holder(state: State, digest: str) -> bool:
     return is_on_alive_node or bool(find_object_store_proxy_nodes(state, artifact))
 
 
-def _iter_newest_training_states_to_keep(state: State, key: str) -> Iterator[str]:
-    """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
+def _iter_newest_states(state: State, line: Line, required_count: int) -> Iterator[str]:
+    """Yield a line's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
     reachable_count = 0
-    for stored in list_stored_training_states(state, key):
-        yield stored.digest
-        if _has_responding_holder(state, stored.digest):
+    for digest in dict.fromkeys(step.state for step in line if step.state in state.artifacts):
+        yield digest
+        if _has_responding_holder(state, digest):
             reachable_count += 1
-        if reachable_count == NEWEST_RETAINED:
+        if reachable_count == required_count:
             return

@@ -1,9 +1,7 @@
 """Queues a training job when enough new games have been played.
 
-Training starts from the newest model that is not weaker than the champion. Gains that are too small for a promotion
-therefore accumulate, while regressions are discarded. A training program with a state directory instead continues from
-its newest state. The stages before and after training are queued with the training job, and each stage reads the
-outputs of the previous one.
+The job starts from the config's head (see `statemachine.models.training_line`). The stages before and after training
+are queued with the training job, and each stage reads the outputs of the previous one.
 
 The training schedule follows the published methods of AlphaZero and KataGo:
 
@@ -23,7 +21,6 @@ from itertools import zip_longest
 from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
-from ringrift_cluster.controllers.evaluation.pairings import get_head_to_head_score, rated_player_name
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import (
@@ -37,33 +34,32 @@ from ringrift_cluster.controllers.work_items import (
     get_next_generation,
     get_params_scheduled_at_game_count,
     has_lost_input,
-    is_available,
+    have_settings_changed_since,
     list_numbered_items_and_next_names,
     list_transitive_dependencies,
 )
-from statemachine import generated_ids, queries
+from statemachine import generated_ids
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork, AddWork3, AddWork4, CancelWork
-from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
-from statemachine.models.baseline_checks import find_failed_validation_item
+from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS, TRAINING_LINES
+from statemachine.models.training_line import find_head, starts_from_head
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
     find_reason_training_must_wait,
-    find_training_state_to_continue,
     uses_training_state,
 )
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_item_origin, has_purpose
-from statemachine.reasons import add_reason_code
+from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.figures import Totals
-from statemachine.schema.models import ModelStatus
+from statemachine.schema.training_lines import LineStep
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Stage, Training
 from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
-from statemachine.work import availability, chains
+from statemachine.work import chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
@@ -72,7 +68,9 @@ MAX_FILES = 1_000
 BUCKET_CAPACITY = 4
 #: Prefix of the unique name of the last stage after training, which delays the next training job.
 AFTER_TRAINING = "after-training"
+#: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
+OUTDATED_MODEL_REASON = "training now continues from another model"
 
 
 def queue_training(state: State) -> list[Command]:
@@ -86,11 +84,24 @@ def queue_training(state: State) -> list[Command]:
         if current_item is not None:
             commands += repair_unfinished_training(state, config, current_item)
             continue
-        if totals.untrained_game_count < config.training.games_between or has_trained_last_generation(state, key):
+        is_due = totals.untrained_game_count >= config.training.games_between or _may_repeat_training(state, key)
+        if not is_due or has_trained_last_generation(state, key):
             continue
         if len(list_untested_candidates(state, key)) < config.training.max_candidates:
             commands += build_training_items(state, key, config, totals)
     return commands
+
+
+def find_training_with_unchanged_model(state: State, key: str) -> Work | None:
+    """Return a config's latest training item if it has completed without producing a new model."""
+    items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
+    return items[-1] if items and get_item_reason_code(items[-1]) is ReasonCode.UNCHANGED_MODEL else None
+
+
+def _may_repeat_training(state: State, key: str) -> bool:
+    """Return whether the games that produced no new model may produce one with the settings that a user has changed."""
+    training = find_training_with_unchanged_model(state, key)
+    return training is not None and have_settings_changed_since(state, training)
 
 
 def find_unfinished_training_item(state: State, key: str) -> Work | None:
@@ -128,9 +139,9 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     name = _choose_next_training_item_id(state, series)
     if name is None:
         return []
-    parent = _choose_parent_model(state, key, config)
+    head = find_head(state, key)
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
-    if not parent or find_reason_training_must_wait(state, key) is not None:
+    if head is None or find_reason_training_must_wait(state, key) is not None:
         return []
 
     progress_params = {
@@ -158,7 +169,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         key,
         settings.stage,
         params=params,
-        inputs=_choose_model_and_state_inputs(state, key, parent),
+        inputs=_build_head_inputs(head),
         unique=f"training/{key}",
         takes=_select_upstream_outputs(state, items[-1], settings.stage) if items else [],
     )
@@ -172,13 +183,9 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     return [first_item, *items[1:]]
 
 
-def _choose_model_and_state_inputs(state: State, key: str, parent: str) -> tuple[Input, ...]:
-    continued = find_training_state_to_continue(state, key) if uses_training_state(state, key) else None
-    if continued is None:
-        return (Input(name="init", digest=parent),)
-    # The state, such as an optimizer's, belongs to the weights of the same training job.
-    model = continued.model if is_available(state, continued.model) else parent
-    return Input(name="init", digest=model), Input(name="state", digest=continued.digest)
+def _build_head_inputs(head: LineStep) -> tuple[Input, ...]:
+    model = Input(name="init", digest=head.model)
+    return (model, Input(name="state", digest=head.state)) if head.state else (model,)
 
 
 def choose_stage_id(state: State, training: str, stage: str) -> str:
@@ -263,66 +270,25 @@ def _cancel_training_if_blocked(state: State, training: Work) -> list[Command]:
 
 
 def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
-    """Cancel a training item, even a running one, whose result would displace a newer state than its own input.
+    """Cancel a training item, even a running one, that does not start from the head.
 
-    The newer state may come from a node that has returned or from a branch. The item may also be an old one that was
-    restored from a backup or retried by an operator.
+    The head may have moved because a node has returned or the champion has changed. The item may also be an old one
+    that was restored from a backup or retried by an operator.
     """
-    if training.spec.work_type != "training" or not _uses_outdated_training_state(state, training):
+    key = training.spec.config
+    if training.spec.work_type != "training":
+        return []
+    if uses_training_state(state, key):
+        is_outdated = explain_if_newer_states_may_exist(state, key) is not None or not starts_from_head(state, training)
+        reason = OUTDATED_STATE_REASON
+    else:
+        is_outdated = state.cluster.supports(TRAINING_LINES) and not starts_from_head(state, training)
+        reason = OUTDATED_MODEL_REASON
+    if not is_outdated:
         return []
     unfinished = (item for item in list_training_and_preprocessing_items(state, training) if item.status in OPEN_WORK)
-    cancellations = (CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished)
+    cancellations = (CancelWork(work=item.work, reason=reason) for item in unfinished)
     return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
-
-
-def _uses_outdated_training_state(state: State, training: Work) -> bool:
-    key = training.spec.config
-    if not uses_training_state(state, key):
-        return False
-    if explain_if_newer_states_may_exist(state, key) is not None:
-        return True
-    continued = find_training_state_to_continue(state, key)
-    if continued is None or continued.is_forked:
-        return False
-    input_state = next((file.digest for file in training.spec.inputs if file.name == "state"), "")
-    # A running job that has the last copy of its state is ahead of the state to which the config has fallen back.
-    is_lost = input_state in state.artifacts and not state.artifacts[input_state].holders
-    return input_state != continued.digest and not is_lost
-
-
-def _choose_parent_model(state: State, key: str, config: GameConfig) -> str:
-    """Return the model to continue training from: the newest available model that is not weaker than the champion.
-
-    This may be the champion itself, or a model that scored at least 50 % against it or has not played it. If no such
-    model is available, return the newest available model, or "" if there is none.
-    """
-    champion = queries.champion_digest(state, key)
-    branch = state.branches.get(key)
-    start_seq = branch.since if branch is not None else 0
-    available = [digest for digest in queries.available_models(state, key) if state.models[digest].seq > start_seq]
-    if champion and state.models[champion].config != key and not availability.is_artifact_unavailable(state, champion):
-        available.append(champion)  # A new branch starts with its parent's champion.
-    if not available:
-        return ""
-    for digest in available:
-        if digest == champion or not _is_weaker_than_champion(state, key, config, digest, champion):
-            return digest
-    return available[0]
-
-
-def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest: str, champion: str) -> bool:
-    model = state.models[digest]
-    if model.status is ModelStatus.FORMER and model.seq > state.models[champion].seq:
-        return True  # The model was rolled back.
-    if model.evidence is not None and model.evidence.kind == "validation":
-        return True
-    half_points, games = get_head_to_head_score(
-        state, key, rated_player_name(digest, config), rated_player_name(champion, config)
-    )
-    if games:
-        return half_points < games
-    # A model that lost to an earlier champion is assumed to be weaker, and one that failed validation may be invalid.
-    return model.status is ModelStatus.REJECTED or find_failed_validation_item(state, key, digest) is not None
 
 
 def compute_scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:

@@ -40,17 +40,17 @@ from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import BASELINE_CHECKS
+from statemachine.earlier_levels.training_lines import has_replaced_network
+from statemachine.feature_levels import BASELINE_CHECKS, TRAINING_LINES
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
-from statemachine.models.networks import find_growth_attempt_of_model
-from statemachine.origins import get_model_origin
+from statemachine.models.registry import may_skip_gating_match
 from statemachine.schema.jobs import Actual
 from statemachine.schema.matches import Faults, Match
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import swap_fault_sides, total_games, wins_draws_losses
+from statemachine.tallies import swap_fault_sides, swap_player_sides, total_games, wins_draws_losses
 
 #: Number of games in a baseline check, rounded up to whole groups.
 BASELINE_CHECK_GAMES = 40
@@ -132,22 +132,17 @@ def explain_baseline_check_failure(state: State, key: str, config: GameConfig, d
 
 def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
+    if not may_skip_gating_match(state, digest):
+        return False
     if not state.cluster.supports(BASELINE_CHECKS):
         return True
     return is_available(state, digest) and find_failed_validation_item(state, key, digest) is None
 
 
-def _has_replaced_network(state: State, key: str, digest: str) -> bool:
-    """Return whether the pipeline trained a candidate from a network that a switch or a rollback has since replaced."""
-    is_from_pipeline = get_model_origin(state.artifacts, state.models[digest]).purpose is Purpose.TRAINING
-    if key not in state.index.growth_parents.values() or not is_from_pipeline:
-        return False
-    champion = queries.champion_digest(state, key)
-    return find_growth_attempt_of_model(state, digest) is not find_growth_attempt_of_model(state, champion)
-
-
 def _determine_baseline_check_result(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
-    if state.controller("validation").enabled and _has_replaced_network(state, key, digest):
+    # From feature level 6 on, the state machine rejects such a candidate when its config changes the line of training.
+    checks_network = state.controller("validation").enabled and not state.cluster.supports(TRAINING_LINES)
+    if checks_network and has_replaced_network(state, key, digest):
         return BaselineCheckResult("the config has changed to a network of another size")
     if (
         not state.cluster.supports(BASELINE_CHECKS)
@@ -159,8 +154,10 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
     if not champion and state.models[digest].work:
         # This is the untrained model that the config's `initial` stage has just created.
         return BaselineCheckResult("")
-    half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
     items, _ = list_validation_items_and_next_name(state, key, digest)
+    half_points, games = _score_games_of_check(
+        state, items, rated_player_name(digest, config), config.gate.baselines[0]
+    )
     is_incomplete = 0 < games < BASELINE_CHECK_GAMES and any(_has_ended_early(state, item) for item in items)
     if is_incomplete and not _describe_crashes(_list_valid_matches(state, items), rated_player_name(digest, config)):
         return BaselineCheckResult("")  # The model can play, and so few games do not show that it is weak.
@@ -190,6 +187,18 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
     if state.now_ms >= next_retry_ms(failed):
         return BaselineCheckResult(None, digest)
     return BaselineCheckResult(None)
+
+
+def _score_games_of_check(state: State, items: list[Work], player: str, baseline: str) -> tuple[int, int]:
+    """Return a model's half points and games. The standings also have games that a `submit` token can report."""
+    half_points = games = 0
+    for match in _list_valid_matches(state, items):
+        result = match.result if match.result.a == player else swap_player_sides(match.result)
+        if (result.a, result.b) == (player, baseline):
+            won, drawn, lost = wins_draws_losses(result.tally)
+            half_points += 2 * won + drawn
+            games += won + drawn + lost
+    return half_points, games
 
 
 def _has_ended_early(state: State, item: Work) -> bool:

@@ -27,7 +27,6 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.types import Evidence
 from statemachine.work import project_versions
 from tests.simulation.cluster.oracle.spending import SpendingOracle
-from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.programs import GROWING_CONFIG, Programs, Weights
 from tests.simulation.cluster.scenario import CONFIGS, PROJECT
 from tests.simulation.cluster.storage import Storage
@@ -41,13 +40,10 @@ RESPONSE_MS = 40 * MINUTE_MS
 
 
 class Administrator:
-    def __init__(
-        self, world: World, storage: Storage, programs: Programs, training: TrainingOracle, spending: SpendingOracle
-    ) -> None:
+    def __init__(self, world: World, storage: Storage, programs: Programs, spending: SpendingOracle) -> None:
         self._world = world
         self._storage = storage
         self._programs = programs
-        self._training = training
         self._spending = spending
         self._backup: StateMachine | None = None
         #: Called after each restore.
@@ -64,9 +60,7 @@ class Administrator:
         }
 
     def _send(self, command: Command) -> bool:
-        is_accepted = self._world.cluster.accepts(command)
-        self._world.record_event(f"{'' if is_accepted else 'refused '}{type(command).__name__}", command)
-        return is_accepted
+        return self._world.request(command)
 
     def _upload(self, digest: str, kind: str, config: str = "") -> None:
         self._storage.store(self._world.machines["voter"], [digest])
@@ -187,11 +181,27 @@ class Administrator:
                 self._import_champion(key)
 
     def _import_champion(self, key: str) -> None:
+        self._promote(key, self.import_model(key))
+
+    def import_model(self, key: str, elo: int = 0) -> str:
         model = digest_of(f"imported model {self._world.next_serial()}")
-        self._programs.weights[model] = Weights()
+        self._programs.weights[model] = Weights(elo)
         self._upload(model, "model", key)
-        if self._promote(key, model):
-            self._training.start_new_line(key, model)
+        return model
+
+    def choose_model(self) -> None:
+        """Import a model for the gate to test, or promote an imported or a recent model."""
+        world = self._world
+        key = world.rng.choice(CONFIGS)
+        champion = queries.champion_digest(world.state, key)
+        if not champion:
+            return
+        if world.rng.random() < 0.4:
+            _, model = world.rng.choice([*world.state.index.models[key]][-3:])
+        else:
+            model = self.import_model(key, self._programs.weights[champion].elo + world.rng.choice((-200, 200)))
+        if world.rng.random() < 0.6:
+            self._promote(key, model)
 
     def _upload_lost_code(self) -> None:
         project = self._world.state.project(PROJECT)

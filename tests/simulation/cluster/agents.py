@@ -19,7 +19,7 @@ from statemachine.work.shared_memory import SHARED_MEMORY
 from tests.simulation.cluster.checkpoints import LOAD_ERROR, Checkpoints
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Defect, Machine, Process
-from tests.simulation.cluster.programs import START_ERROR, Programs
+from tests.simulation.cluster.programs import START_ERROR, Programs, is_from_user
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
@@ -176,6 +176,8 @@ class Agents:
             self.fail_job(machine, job, SHARED_MEMORY, "the program ran out of shared memory")
         elif (job.config, job.work_type) in self.broken_stages:
             self.fail_job(machine, job, "user", "the program has a bug")
+        elif self._programs.lacks_arguments(self._world.state.work[job.work]):
+            self.fail_job(machine, job, "user", "an argument is missing")
         elif self.checkpoints.is_torn(job):
             self.fail_job(machine, job, "user", LOAD_ERROR)
         elif self._world.rng.random() < self.failure_chance:
@@ -213,7 +215,11 @@ class Agents:
             self.fail_job(machine, job, "infrastructure", "cannot upload the job's outputs")
             return
         del machine.processes[job.job]
-        if not self._cluster.accepts(result):
+        if self._cluster.accepts(result):
+            return
+        if is_from_user(self._world.state.work[job.work]):
+            self.fail_job(machine, job, "no_output", "the result does not suit the item")
+        else:
             self._world.findings.report(Rule.CONSISTENCY, f"the result of the live job {job.job} was refused")
 
     def fail_job(self, machine: Machine, job: Job, error_class: str, error: str, exit_code: int = 0) -> None:

@@ -12,7 +12,7 @@ from tests.simulation.cluster.units import HOUR_MS
 class Rule(StrEnum):
     """The assertions of the simulation."""
 
-    #: Training continues from the newest state that still exists, unless an operator asks for another one.
+    #: Training continues from the line that the operator chose, and its models can be promoted.
     TRAINING = "training"
     #: No needed file leaves an intact disk.
     FILES = "files"

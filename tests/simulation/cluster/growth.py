@@ -13,6 +13,7 @@ from statemachine.models.networks import list_growth_attempts
 from statemachine.settings.codec import decode_setting_json
 from statemachine.settings.game_configs import GameConfig, Network, Stage
 from statemachine.types import Needs
+from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.programs import GROWING_CONFIG
 from tests.simulation.cluster.scenario import build_game_config
 from tests.simulation.cluster.world import World
@@ -47,7 +48,8 @@ class GrowthUser:
         if not self._is_active:
             return
         if SETTING not in world.state.settings:
-            self._send(change_setting(SETTING, build_growing_config()))
+            config = build_growing_config()
+            self._send(change_setting(SETTING, replace(config, training=vary_numbers(world.rng, config.training))))
         attempts = list_growth_attempts(world.state, GROWING_CONFIG)
         if attempts and attempts[-1].taken_over and world.is_due_at_random(mean_minutes=90):
             self._send(TakeBackBranch(attempts[-1].branch, "the larger network is too slow"))
@@ -76,5 +78,4 @@ class GrowthUser:
 
     def _send(self, command: Command) -> None:
         if self._is_active:
-            outcome = "" if self._world.cluster.accepts(command) else "refused "
-            self._world.record_event(f"{outcome}{type(command).__name__}", command)
+            self._world.request(command)

@@ -12,6 +12,7 @@ from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.types import MatchResult, Output, Tally
+from statemachine.work import chains
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
@@ -33,6 +34,8 @@ BIASED_ELO = 500
 #: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
 CRASH_CHANCES = (0.4, 0.9)
 START_ERROR = "a shared library is missing"
+#: The parameter that tells the oracle that a user has added an item. The product ignores it.
+USER_MARK = "sent_by_user"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,8 @@ class Weights:
     state: str = ""
     #: The width of a network that can grow, or 0 for any other network.
     channels: int = 0
+    #: The model from which training started.
+    parent: str = ""
 
 
 class Programs:
@@ -60,6 +65,17 @@ class Programs:
     def draw_duration_ms(self, job: Job) -> int:
         return int(DURATION_MINUTES.get(job.work_type, 1) * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
 
+    def lacks_arguments(self, work: Work) -> bool:
+        """Return whether a user has omitted something that the item's program needs."""
+        spec = work.spec
+        if not is_from_user(work):
+            return False
+        if spec.work_type == "selfplay":
+            return not spec.params.get("games", "").isdecimal()
+        if spec.work_type == "evaluation":
+            return not {"participant_a", "participant_b", "groups"} <= spec.params.keys()
+        return spec.work_type == "training" and not find_input(work, "init")
+
     def build_result(self, job: Job, work: Work) -> CompleteJob:
         """Return the report of a program that ran to its end."""
         if job.rank or work.command:
@@ -68,9 +84,10 @@ class Programs:
             return self._play_games(job, share=1.0)
         if job.work_type == "evaluation":
             return self._play_match(job, work)
-        if job.work_type == "training":
+        is_reproduced_pack = bool(work.reproduces) and chains.TRAINING_ITEM in work.spec.params
+        if job.work_type == "training" or (work.reproduces and find_input(work, "init")):
             return self._train(job, work)
-        if job.work_type in ("initial", PACK):
+        if job.work_type in ("initial", PACK) or is_reproduced_pack:
             model = _build_output(job, "model")
             untrained = Weights(channels=int(work.spec.params.get("channels", 0)))
             self.weights[model.digest] = self.weights.get(find_input(work, "data"), untrained)
@@ -79,7 +96,7 @@ class Programs:
 
     def build_partial_result(self, job: Job, work: Work, share: float) -> CompleteJob | None:
         """Return the report of a program that was stopped after `share` of its work, or None if it kept nothing."""
-        if job.gang or share < 0.3:
+        if job.gang or share < 0.3 or self.lacks_arguments(work):
             return None
         if job.work_type == "selfplay":
             return replace(self._play_games(job, share), stopped=True)
@@ -97,7 +114,7 @@ class Programs:
 
     def _train(self, job: Job, work: Work) -> CompleteJob:
         model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)
-        if work.spec.config.startswith(GROWING_CONFIG):
+        if work.spec.template != "train":
             self.weights[model.digest] = self._draw_trained_weights(work, state="")
             return CompleteJob(job.job, job.fence, outputs=(model,))
         self.weights[model.digest] = self._draw_trained_weights(work, state.digest)
@@ -105,11 +122,12 @@ class Programs:
         return CompleteJob(job.job, job.fence, outputs=(model, state))
 
     def _draw_trained_weights(self, work: Work, state: str) -> Weights:
-        initial, rng = self.weights[find_input(work, "init")], self._world.rng
+        parent, rng = find_input(work, "init"), self._world.rng
+        initial = self.weights[parent]
         if initial.channels:
             best_elo = self.elo_per_channel * initial.channels
-            return Weights(best_elo - rng.choice(self.elo_shortfalls), state, initial.channels)
-        return Weights(initial.elo + rng.choice(self.elo_gains), state)
+            return Weights(best_elo - rng.choice(self.elo_shortfalls), state, initial.channels, parent)
+        return Weights(initial.elo + rng.choice(self.elo_gains), state, parent=parent)
 
     def _play_match(self, job: Job, work: Work) -> CompleteJob:
         params, rng = work.spec.params, self._world.rng
@@ -146,6 +164,10 @@ class Programs:
 
 def compute_expected_score(elo: float) -> float:
     return 1 / (1 + 10 ** (-elo / 400))
+
+
+def is_from_user(work: Work) -> bool:
+    return USER_MARK in work.spec.params or bool(work.reproduces)
 
 
 def find_input(work: Work, name: str) -> str:

@@ -13,17 +13,19 @@ from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
 from ringrift_cluster.controllers.manager import POLICIES, Policy
+from ringrift_cluster.controllers.training import state as retained_states
 from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
 from statemachine.commands.orphans import Origin
 from statemachine.commands.plans import EndPlan
 from statemachine.jobs.checkpoint_fallback import Judgement
-from statemachine.models import training_states
+from statemachine.models.training_line import _add_steps, get_training_lines
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.champions import PeriodCause
+from statemachine.schema.training_lines import Line
 from statemachine.state import State
 from statemachine.txn import Txn
-from tests.simulation.cluster.directed import configs, files, jobs, matches, networks, nodes, restores, training
+from tests.simulation.cluster.directed import configs, files, jobs, lines, matches, networks, nodes, restores, training
 from tests.simulation.cluster.directed.runner import DirectedScenario
 from tests.simulation.cluster.findings import Rule
 
@@ -32,6 +34,14 @@ NEVER = 1_000
 _CONTROLLERS = "ringrift_cluster.controllers"
 _build_orphan_provenance = orphan_survey._build_orphan_provenance
 _is_any_artifact_lost = work_items._is_any_artifact_lost
+_iter_newest_states = retained_states._iter_newest_states
+_LINE = "statemachine.models.training_line"
+#: The rules of feature level 5, which infer the line of training from sequence numbers.
+_INFERRED_LINES = {
+    f"{_LINE}.TRAINING_LINES": NEVER,
+    f"{_CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
+    f"{_CONTROLLERS}.training.validation.TRAINING_LINES": NEVER,
+}
 
 
 class Revert(NamedTuple):
@@ -43,19 +53,18 @@ class Revert(NamedTuple):
     patches: Mapping[str, object]
 
 
-def _list_reachable_states(state: State, key: str) -> list[training_states.StoredTrainingState]:
-    return [
-        one
-        for one in training_states.list_stored_training_states(state, key)
-        if work_items.is_available(state, one.digest)
-    ]
+def _has_reachable_copy(state: State, digest: str) -> bool:
+    return work_items.is_available(state, digest)
 
 
-def _continue_from_reachable_state(state: State, key: str) -> training_states.StoredTrainingState | None:
-    newest = training_states.find_training_state_to_continue(state, key)
-    if newest is None or work_items.is_available(state, newest.digest):
-        return newest
-    return next(iter(_list_reachable_states(state, key)), None)
+def _iter_reachable_states(state: State, line: Line, required_count: int) -> Iterator[str]:
+    reachable_steps = tuple(step for step in line if work_items.is_available(state, step.state))
+    return _iter_newest_states(state, reachable_steps, required_count)
+
+
+def _add_steps_without_input_state(txn: Txn, key: str, models: list[str], state_digest: str) -> None:
+    is_input = any(step.state == state_digest for step in get_training_lines(txn.state, key)[0])
+    _add_steps(txn, key, models, "" if is_input else state_digest)
 
 
 def _build_origin_of_import(file: Artifact, *arguments: Any) -> Origin:
@@ -93,17 +102,22 @@ REVERTS = {
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         training.switch_off_holder_of_newest_state,
-        {
-            f"{_CONTROLLERS}.training.train.find_reason_training_must_wait": (
-                training_states.explain_if_newer_states_may_exist
-            ),
-            f"{_CONTROLLERS}.training.train.find_training_state_to_continue": _continue_from_reachable_state,
-        },
+        {f"{_LINE}._has_copy": _has_reachable_copy},
+    ),
+    "promoted-branch-is-not-trained": Revert(Rule.TRAINING, lines.promote_branch_during_training, _INFERRED_LINES),
+    "manual-item-restarts-training": Revert(Rule.TRAINING, lines.add_training_item_by_hand, _INFERRED_LINES),
+    "rollback-keeps-branch-state": Revert(
+        Rule.TRAINING, lines.roll_back_branch_after_training, {f"{_LINE}.undo_branch_promotion": lambda *_: None}
+    ),
+    "promotion-deletes-state": Revert(
+        Rule.FILES,
+        lines.roll_back_branch_after_training,
+        {f"{_CONTROLLERS}.training.state.get_training_lines": lambda *arguments: get_training_lines(*arguments)[:1]},
     ),
     "stopped-job-restarts-training": Revert(
         Rule.TRAINING,
         training.stop_training_half_way,
-        {"statemachine.models.training_states.get_training_state_digest": lambda state, model: model.state or ""},
+        {f"{_LINE}._add_steps": _add_steps_without_input_state},
     ),
     "restore-restarts-training": Revert(
         Rule.TRAINING,
@@ -127,7 +141,7 @@ REVERTS = {
     "outage-deletes-state": Revert(
         Rule.FILES,
         training.switch_off_holder_of_newest_state,
-        {f"{_CONTROLLERS}.training.state.list_stored_training_states": _list_reachable_states},
+        {f"{_CONTROLLERS}.training.state._iter_newest_states": _iter_reachable_states},
     ),
     "refusal-reorders-rows": Revert(
         Rule.REPLICAS,
@@ -163,7 +177,7 @@ REVERTS = {
         nodes.lose_pods_before_they_register,
         {
             "statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER,
-            "statemachine.cluster.control.REGISTRATION_DEADLINES": NEVER,
+            "statemachine.upgrades.REGISTRATION_DEADLINES": NEVER,
         },
     ),
     "reclaimed-token-stays": Revert(
@@ -297,7 +311,7 @@ REVERTS = {
     "rollback-keeps-larger-network": Revert(
         Rule.GROWTH,
         networks.roll_back_switch_during_training,
-        {f"{_CONTROLLERS}.training.validation._has_replaced_network": lambda *_: False},
+        {f"{_LINE}.reject_candidate": lambda *_: None, f"{_CONTROLLERS}.training.train.TRAINING_LINES": NEVER},
     ),
     "equal-time-games-are-rated": Revert(
         Rule.GROWTH,

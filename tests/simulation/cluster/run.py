@@ -18,6 +18,7 @@ from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.pauses import PausingUser
 from tests.simulation.cluster.scenario import CONFIGS, Scenario
 from tests.simulation.cluster.simulation import Simulation, adapt_product
+from tests.simulation.cluster.submitter import Submitter
 from tests.simulation.cluster.trials import TrialUser
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.users import Users
@@ -49,6 +50,7 @@ class RandomRun(Simulation):
         self._growth_user = GrowthUser(world, is_active=has_growing_config(seed))
         self._faults = Faults(world, self.agents)
         self._users = Users(world, self.storage)
+        self._submitter = Submitter(world)
 
     def start_cluster(self) -> None:
         world, scenario = self.world, self.scenario
@@ -57,7 +59,7 @@ class RandomRun(Simulation):
             delivered = world.rng.choice(((1, OFFERED_GIB - 1.5), (0, 0)))
             self.provider.delivered_gpus, self.provider.delivered_gib = delivered
         self.administrator.upload_new_code()
-        for command in scenario.build_settings():
+        for command in scenario.build_settings(world.rng):
             assert world.cluster.accepts(command), command
         for key in CONFIGS:
             self.progress.expect_models(key)
@@ -72,6 +74,7 @@ class RandomRun(Simulation):
         while world.now_ms < hours * HOUR_MS and not world.findings.by_rule:
             self._faults.inject_at_random()
             self._users.act_at_random()
+            self._submitter.act_at_random()
             self._pausing_user.act_at_random()
             self._trial_user.act_at_random()
             self._growth_user.act_at_random()
@@ -79,6 +82,8 @@ class RandomRun(Simulation):
             is_testing = any(plan.status == "running" for plan in world.state.plans.values())
             if world.is_due_at_random(mean_minutes=30 if is_testing else 240):
                 self.administrator.upload_new_code()
+            if world.is_due_at_random(mean_minutes=200):
+                self.administrator.choose_model()
             if world.is_due_every(minutes=120):
                 self.administrator.back_up()
             if self.scenario.restores and world.is_due_at_random(12 * 60 / self.scenario.restores):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from statemachine import settings as st
 from statemachine.commands import Command
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken
@@ -13,6 +15,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope
 from tests.simulation.cluster.cloud import OFFER
+from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
 from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
 from tests.simulation.cluster.programs import PACK, SHUFFLE
@@ -45,6 +48,8 @@ class Scenario:
     storage_nodes: int
     #: Whether the second config has stages before and after training. The first always has.
     has_stages: bool
+    #: Whether the second config trains with state. The first always does.
+    keeps_state: bool
     promote: str
     fills_budget: bool
     #: Whether the autoscaler keeps idle machines whose nodes are alive, as it does by default.
@@ -62,6 +67,7 @@ class Scenario:
             defect=list(Defect)[seed % len(Defect)],
             storage_nodes=rng.choice((0, 1, 1, 2)),
             has_stages=rng.random() < 0.5,
+            keeps_state=rng.random() < 0.5,
             promote=rng.choice(("test", "always")),
             fills_budget=rng.random() < 0.5,
             keeps_live_machines=rng.random() < 0.3,
@@ -86,7 +92,11 @@ class Scenario:
             machines.append(Machine(BAD_NODE, facts, join_token=NODE_JOIN_TOKEN, defect=self.defect))
         return machines
 
-    def build_settings(self) -> list[Command]:
+    def build_settings(self, rng: random.Random) -> list[Command]:
+        gang_config = build_game_config(nodes=2, promote="test", has_stages=True)
+        solo_config = build_game_config(
+            nodes=1, promote=self.promote, has_stages=self.has_stages, keeps_state=self.keeps_state
+        )
         autoscaling = st.Autoscaling(
             enabled=True,
             provider=("provider",),
@@ -99,10 +109,8 @@ class Scenario:
         )
         return [
             *build_tokens_and_templates(),
-            change_setting(f"config/{GANG_CONFIG}", build_game_config(nodes=2, promote="test", has_stages=True)),
-            change_setting(
-                f"config/{SOLO_CONFIG}", build_game_config(nodes=1, promote=self.promote, has_stages=self.has_stages)
-            ),
+            change_setting(f"config/{GANG_CONFIG}", vary_game_config(rng, gang_config)),
+            change_setting(f"config/{SOLO_CONFIG}", vary_game_config(rng, solo_config)),
             change_setting("retention", RETENTION),
             change_setting("autoscaling", autoscaling),
         ]
@@ -117,7 +125,15 @@ def build_tokens_and_templates() -> list[Command]:
     ]
 
 
-def build_game_config(*, nodes: int, promote: str, has_stages: bool) -> GameConfig:
+def vary_game_config(rng: random.Random, config: GameConfig) -> GameConfig:
+    """Draw the numbers of a config's stages, and keep the relations that a user must keep."""
+    selfplay, training, gate = (vary_numbers(rng, part) for part in (config.selfplay, config.training, config.gate))
+    selfplay = replace(selfplay, ahead_games=max(selfplay.ahead_games, training.games_between))
+    gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games))
+    return replace(config, selfplay=selfplay, training=training, gate=gate)
+
+
+def build_game_config(*, nodes: int, promote: str, has_stages: bool, keeps_state: bool = True) -> GameConfig:
     shared_gpu = Needs(gpus=1, vram_bytes=4 * GIB)
     # The machines have 4 cores, so a job gets fewer cores than it asks for if its machine has two GPUs.
     gpu_and_cores = Needs(cpu_slots=3, gpus=1, vram_bytes=4 * GIB) if nodes == 1 else shared_gpu
@@ -125,7 +141,9 @@ def build_game_config(*, nodes: int, promote: str, has_stages: bool) -> GameConf
         initial=Stage("run"),
         selfplay=Selfplay(Stage("run", needs=gpu_and_cores), games_per_job=50, stock=2, ahead_games=WINDOW_GAMES),
         training=Training(
-            Stage("train", needs=Needs(gpus=1, nodes=nodes), priority=100), games_between=200, window_games=WINDOW_GAMES
+            Stage("train" if keeps_state else "run", needs=Needs(gpus=1, nodes=nodes), priority=100),
+            games_between=200,
+            window_games=WINDOW_GAMES,
         ),
         gate=Gate(
             Stage("run", needs=shared_gpu, priority=85),

@@ -80,7 +80,7 @@ class Simulation:
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
         self._alerts = AlertsOracle(world)
-        self.administrator = Administrator(world, storage, programs, training, self._spending)
+        self.administrator = Administrator(world, storage, programs, self._spending)
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
         retries = RetriesOracle(world)
@@ -94,10 +94,7 @@ class Simulation:
             self._files.observe_restore,
             self._checkpoints.observe_restore,
             self._champions.observe_restore,
-            self._conditions.observe_restore,
             self._deletions.observe_restore,
-            commands.observe_restore,
-            retries.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
             self.pilots.restart_deadlines,

@@ -23,13 +23,14 @@ LONG = pytest.mark.long("simulate-cluster")
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
 COVERAGE = {
     *("outage", "lost disk", "failover", "restore", "reclaim", "handover", "pod lost", "launch", "termination"),
-    *("PlaceGang", "SaveCheckpoint2", "ReleaseHolder", "ForgetArtifact", "RedeemToken", "RegisterOrphan2", "AddWork3"),
+    *("PlaceGang", "SaveCheckpoint2", "ReleaseHolder", "ForgetArtifact", "RedeemToken", "RegisterOrphan3", "AddWork4"),
     *("DrainPeer", "RetryWork", "refused RetryWork", "refused RemoveArtifacts", "RollbackModel", "PromoteModel"),
     *("StartBranches", "TakeOverBranch", "TakeBackBranch", "EndRound", "StartPlan2", "EndPlan"),
     *("alert training_state_unavailable", "alert unknown_machines", "alert jobs_not_starting"),
     *("DeleteResource", "refused DeleteResource", "PurgeConfig"),
     *("torn checkpoint", "ReportResume", "DismissFailures"),
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
+    *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
 }

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.manager import POLICIES
 from statemachine.cluster.tombstones import SEED_AUTHOR
-from statemachine.commands import Command
+from statemachine.commands import Command, unwrap_command
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.models import KeepModel
 from statemachine.commands.work import AddWork
@@ -42,9 +42,7 @@ class TrialUser:
             world.schedule(world.rng.choice((0, 2, 2, 12)), partial(self.delete_config, command))
 
     def _send(self, command: Command) -> bool:
-        is_accepted = self._world.cluster.accepts(command)
-        self._world.record_event(f"{'' if is_accepted else 'refused '}{type(command).__name__}", command)
-        return is_accepted
+        return self._world.request(command)
 
     def _use_champion(self) -> None:
         """Sometimes pin the champion for a while, or give it to an item that belongs to no config."""
@@ -64,10 +62,12 @@ class TrialUser:
         """Delete the config, and then deliver the commands that were on their way."""
         state = self._world.state
         decisions = (decision for policy, _ in POLICIES.values() for decision in policy(state))
-        late_commands: list[Command] = [one for one in decisions if getattr(one, "config", "") == TRIAL_CONFIG]
+        late_commands: list[Command] = [
+            decision for decision in decisions if getattr(unwrap_command(decision), "config", "") == TRIAL_CONFIG
+        ]
         # The queue is usually full, so the self-play controller rarely has a decision of its own at this moment.
         name = f"selfplay-{TRIAL_CONFIG}-{state.cluster.seq + 1}"
         late_commands.append(AddWork(name, "selfplay", TRIAL_CONFIG, template="run", params={"games": "50"}))
         if self._send(command):
             for late_command in (*late_commands, replace(CREATION, by=SEED_AUTHOR, expected_version=0)):
-                self._send(late_command)
+                self._world.cluster.apply(late_command)

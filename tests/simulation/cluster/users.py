@@ -68,8 +68,7 @@ class Users:
 
     def _send(self, command: Command) -> None:
         if self.is_active:
-            outcome = "" if self._world.cluster.accepts(command) else "refused "
-            self._world.record_event(f"{outcome}{type(command).__name__}", command)
+            self._world.request(command)
 
     def _send_later(self, minutes: float, command: Command) -> None:
         self._world.schedule(minutes, partial(self._send, command))

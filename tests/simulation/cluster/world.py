@@ -6,8 +6,14 @@ import heapq
 import random
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 
+from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
+from ringrift_cluster.api.authorizer import Authorizer, Caller
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.commands import Command
 from statemachine.state import State
+from statemachine.types import Scope
 from tests.simulation.cluster.cluster import SimulatedCluster
 from tests.simulation.cluster.findings import Findings
 from tests.simulation.cluster.machines import Machine
@@ -28,6 +34,8 @@ class World:
         self._trace = trace
         self._timers: list[tuple[int, int, Callable[[], object]]] = []
         self._serial = 0
+        replica = SimpleNamespace(live_state=lambda: self.state)
+        self._authorizer = Authorizer("root token", replica, lambda: self.now_ms / 1_000)
 
     @property
     def state(self) -> State:
@@ -41,6 +49,17 @@ class World:
         self.event_counts[event] += 1
         if self._trace is not None:
             self._trace(f"{self.now_ms / HOUR_MS:6.2f} h  {event} {subject}")
+
+    def request(self, command: Command, scope: Scope = Scope.ADMIN) -> bool:
+        """Send a command through `POST /propose` with a token of this scope. Return whether it took effect."""
+        try:
+            admitted_command = admit_encoded_command(self._authorizer, Caller(scope, scope), self.state, command)
+        except Problem:
+            outcome = "denied "
+        else:
+            outcome = "" if self.cluster.accepts(admitted_command) else "refused "
+        self.record_event(f"{outcome}{type(command).__name__}", command)
+        return not outcome
 
     def is_due_at_random(self, mean_minutes: float) -> bool:
         """Return whether an event that occurs every `mean_minutes` on average occurs in this step."""

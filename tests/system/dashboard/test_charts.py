@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import re
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
@@ -12,7 +11,6 @@ import pytest
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
 from tests.system.dashboard.page import Page
 
@@ -110,27 +108,6 @@ def test_a_validation_loss_is_paired_with_its_training_loss(page: Page) -> None:
     *paired, unpaired = call_module(page, "losses", function, [*pairs, unrelated])
     assert paired == [[pair] for pair in pairs]
     assert sorted(unpaired) == [[name, ""] for name in sorted(unrelated)]
-
-
-@long
-def test_every_job_of_the_pipeline_has_a_name_without_digests(page: Page) -> None:
-    fleet = Fleet(slots=8)
-    for _ in range(60):
-        fleet.run_round()
-    jobs = list(fleet.state.jobs.values())
-    function = "({ describeJob }, job) => describeJob(job)"
-    *names, own_name = call_module(page, "job_names", function, [*(job.job for job in jobs), "my-run.v2.1"])
-    assert [job.job for job, name in zip(jobs, names, strict=True) if name["config"] != job.config] == []
-    assert not [name for name in names if re.search("[0-9a-f]{8}", name["name"])]
-    assert own_name == {"name": "my-run.v2", "config": ""}
-
-
-@long
-def test_the_jobs_of_a_test_with_a_generated_id_have_short_and_distinct_names(page: Page) -> None:
-    ids = [f"{stem}-{number}.1" for stem in (f"test-{'a' * 32}/test", f"gauntlet-{'a' * 32}") for number in (0, 1)]
-    names = call_module(page, "job_names", "({ describeJob }, job) => describeJob(job).name", ids)
-    assert len(set(names)) == len(ids)
-    assert not [name for name in names if "a" * 9 in name]
 
 
 @long

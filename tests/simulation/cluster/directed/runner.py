@@ -13,7 +13,6 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import LimitKind, NewLimit, ResumeConfig
-from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -70,10 +69,8 @@ class DirectedRun(Simulation):
             self.add_node(Machine(name, build_facts(name, gpus=1)))
 
     def send(self, command: Command) -> None:
-        """Propose a command that the cluster must accept."""
-        self.world.record_event(type(command).__name__, command)
-        (result,) = self.world.cluster.apply(command)
-        assert isinstance(result, Done), f"the scenario needs {command}, but the cluster answered {result}"
+        """Send an administrator's command that the cluster must accept."""
+        assert self.world.request(command), f"the scenario needs {command}, but the cluster did not accept it"
 
     # --- Time ---------------------------------------------------------------------------------------
 

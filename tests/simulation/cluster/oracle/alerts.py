@@ -9,6 +9,7 @@ from statemachine.commands.work import DismissFailures
 from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.schema.work import Work
 from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.programs import is_from_user
 from tests.simulation.cluster.scenario import CONFIGS
 from tests.simulation.cluster.world import World
 
@@ -35,8 +36,11 @@ class AlertsOracle:
 
     def _check_finished_item(self, item: Work, *, has_succeeded: bool) -> None:
         stage, reported = (item.spec.config, item.spec.work_type), self._list_reported_stages()
-        if item.status == "completed" and has_succeeded and stage in reported:
+        if item.status == "completed" and has_succeeded and stage in reported and not is_from_user(item):
             self._world.findings.report(Rule.ALERTS, f"the alert of {stage} remains after {item.work} has succeeded")
-        is_needed = item.spec.work_type not in ("initial", "evaluation")
+        state = self._world.state
+        test = state.gauntlets.get(item.spec.gauntlet) or state.plans.get(item.spec.gauntlet)
+        has_first_model = item.spec.work_type == "initial" and item.spec.config in state.index.champions
+        is_needed = not has_first_model and (test is None or test.status == "running")
         if item.status == "failed" and is_needed and not reported & {stage, ("", "")}:
             self._world.findings.report(Rule.ALERTS, f"{item.work} has failed without an alert")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from statemachine.commands import Command
+from statemachine.commands.work import RetryWork
 from statemachine.schema.jobs import Job
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
@@ -10,17 +12,18 @@ from tests.simulation.cluster.world import World
 class CommandOracle:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: The first job of each command, by its work item and the number of jobs before its last manual retry.
-        self._first_jobs: dict[tuple[str, int], str] = {}
+        #: The first job of each command since its last manual retry. A restore does not undo a start.
+        self._first_jobs: dict[str, Job] = {}
+        world.cluster.observers.append(self._observe_command)
+
+    def _observe_command(self, command: Command) -> None:
+        if isinstance(command, RetryWork):
+            self._first_jobs.pop(command.work, None)
 
     def observe_start(self, job: Job) -> None:
-        item = self._world.state.work[job.work]
-        if not item.command:
+        if not self._world.state.work[job.work].command:
             return
-        first_job = self._first_jobs.setdefault((item.work, item.grants_before), job.job)
-        if first_job != job.job:
-            self._world.findings.report(Rule.RETRIES, f"{job.job} repeated the command that {first_job} had started")
-
-    def observe_restore(self) -> None:
-        """Forget the starts, because the backup may lack them."""
-        self._first_jobs.clear()
+        first_job = self._first_jobs.setdefault(job.work, job)
+        if first_job.fence != job.fence:
+            description = f"{job.job} repeated the command that {first_job.job} had started"
+            self._world.findings.report(Rule.RETRIES, description)

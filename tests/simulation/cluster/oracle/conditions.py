@@ -14,8 +14,9 @@ from tests.simulation.cluster.world import World
 class ConditionsOracle:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: The code version, template and needs of the first job of each test.
-        self._first_conditions: dict[str, tuple[str, object, object]] = {}
+        #: The code version, template and needs of the first job of each test, by the test's name and start. After a
+        #: restore, another test can have the same name.
+        self._first_conditions: dict[tuple[str, int], tuple[str, object, object]] = {}
         world.cluster.observers.append(self._observe_command)
 
     def _find_running_test(self, name: str) -> Plan | Gauntlet | None:
@@ -30,23 +31,21 @@ class ConditionsOracle:
             return
         job = state.jobs[command.job]
         spec = state.work[job.work].spec
-        if self._find_running_test(spec.gauntlet) is None:
+        test = self._find_running_test(spec.gauntlet)
+        if test is None:
             return
         conditions = (job.version or "", state.template(spec.template), job.needs)
-        if self._first_conditions.setdefault(spec.gauntlet, conditions) != conditions:
+        if self._first_conditions.setdefault((spec.gauntlet, test.started_at_ms), conditions) != conditions:
             self._world.findings.report(Rule.CONDITIONS, f"{job.job} played under other conditions than earlier jobs")
 
     def check_step(self) -> None:
         state = self._world.state
-        for name, (version, _, _) in list(self._first_conditions.items()):
+        for (name, started_at_ms), (version, _, _) in list(self._first_conditions.items()):
             if version in state.artifacts and is_version_in_any_project(state, version):
                 continue
-            if self._find_running_test(name) is None:
+            test = self._find_running_test(name)
+            if test is None or test.started_at_ms != started_at_ms:
                 # A finished test does not retain its referee, although voiding games can make it run again.
-                del self._first_conditions[name]
+                del self._first_conditions[name, started_at_ms]
             else:
                 self._world.findings.report(Rule.CONDITIONS, f"the referee of the running test {name} was removed")
-
-    def observe_restore(self) -> None:
-        """Forget all tests, because the restored cluster can start other tests with the same names."""
-        self._first_conditions.clear()

@@ -33,10 +33,11 @@ class DeletionOracle:
         world.cluster.observers.append(self._observe_command)
 
     def observe_restore(self) -> None:
-        """Forget everything, because the backup may be from before a deletion."""
+        """Continue from the pins of the backup, and forget the deletions that the backup may lack."""
         self._deleted_at_ms = None
-        for records in (self._item_ids, self._deleted_item_ids, self._pinned_models, self._foreign_inputs):
-            records.clear()
+        self._item_ids.clear()
+        self._deleted_item_ids.clear()
+        self._pinned_models = {digest for digest, model in self._world.state.models.items() if model.kept}
 
     def check_step(self) -> None:
         if self._deleted_at_ms is not None and self._world.now_ms - self._deleted_at_ms >= MAX_PURGE_MS:

@@ -119,6 +119,9 @@ class FileOracle:
             if newest := self._training.find_newest_state(key):
                 yield newest, f"the newest training state of {key}"
                 yield self._training.models_by_state.get(newest, ""), f"the model of the newest state of {key}"
+            yield from (
+                (digest, f"needed for a rollback of {key}") for digest in self._training.list_states_for_rollback(key)
+            )
             yield state.index.champions.get(key, ""), f"the champion of {key}"
             yield from ((digest, f"in the training window of {key}") for digest in self._list_window(key))
         yield from ((model.digest, "a pinned model") for model in state.models.values() if model.kept)
@@ -130,9 +133,10 @@ class FileOracle:
     def _list_window(self, key: str) -> Iterator[str]:
         """Yield the newest games of a config, as they would be after a rollback of its recent branch promotions."""
         state = self._world.state
-        if key in state.branches and state.branches[key].spec.shares_games:
-            return  # The games of the other members displace its own.
         sources = {key}
+        if (member := state.branches.get(key)) is not None and member.spec.shares_games:
+            branches = state.index.branches[member.spec.parent].items()
+            sources.update(name for name, branch in branches if branch.spec.group == member.spec.group)
         missing_games = state.configs()[key].training.window_games
         for branch, promotion in self._promotions.items():
             if promotion.parent != key:

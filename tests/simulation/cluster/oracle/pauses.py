@@ -10,6 +10,7 @@ from statemachine.commands.configs import ChangeConfig, LimitKind, PauseConfig, 
 from statemachine.commands.gangs import PlaceGang
 from statemachine.commands.work import AddWork, PlaceWork
 from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.programs import is_from_user
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 
@@ -61,6 +62,8 @@ class PauseOracle:
                 if command.config in self._configs:
                     self._count_active_time()
                     self._observe_control(command)
+            case AddWork(work=name) | PlaceWork(work=name) | PlaceGang(work=name) if is_from_user(state.work[name]):
+                pass  # A pause concerns only the pipeline.
             case PlaceWork(work=name) | PlaceGang(work=name):
                 spec = state.work[name].spec
                 if spec.work_type in ("selfplay", "training") and spec.config.partition(".")[0] in self._paused:

@@ -37,7 +37,3 @@ class RetriesOracle:
     def observe_start(self, job: Job) -> None:
         if self._identify_placement(job) in self._exhausted_placements:
             self._world.findings.report(Rule.RETRIES, f"{job.job} returned to {job.peer}, which lacks shared memory")
-
-    def observe_restore(self) -> None:
-        """Forget the failures, because the backup may lack them."""
-        self._exhausted_placements.clear()

@@ -1,39 +1,59 @@
-"""Asserts that training never restarts from less than the newest state that still exists."""
+"""Asserts that training continues from the line that the operator chose, and that its models can be promoted."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from itertools import takewhile
+from typing import NamedTuple
 
 from statemachine.commands import Command
-from statemachine.commands.artifacts import ForgetArtifact, RemoveArtifacts
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.growth import StartGrowth
+from statemachine.commands.deletions import DeleteResource
+from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import CompleteJob
-from statemachine.commands.populations import EndRound
+from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
+from statemachine.commands.orphans import RegisterOrphan
+from statemachine.commands.populations import EndRound, StartPopulation
+from statemachine.commands.work import AddWork
+from statemachine.models.training_line import get_training_lines
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.work import chains
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.programs import Programs, find_input
-from tests.simulation.cluster.scenario import TRIAL_CONFIG
+from tests.simulation.cluster.oracle.lines import ChosenLines, Line
+from tests.simulation.cluster.programs import Programs, find_input, is_from_user
 from tests.simulation.cluster.world import World
 
 
-class TrainingOracle:
-    """Keeps each config's line of training: the states that it produced or an operator chose for it, in order."""
+class Start(NamedTuple):
+    """What the oracle knew when a training job of the pipeline started."""
 
+    line: Line | None
+    #: The state that the job should have had instead of its own, or an empty string.
+    skipped_state: str
+
+
+class TrainingOracle:
     def __init__(self, world: World, programs: Programs) -> None:
         self._world = world
         self._programs = programs
-        self._lines: dict[str, list[str]] = defaultdict(list)
+        self._lines: dict[str, ChosenLines] = defaultdict(lambda: ChosenLines(programs.weights))
+        #: The log index at which an operator or a promotion last changed each config's line.
+        self._changed_at_index: dict[str, int] = {}
+        #: The configs for which a restore has undone such a change, and that have not trained since.
+        self._undecided: set[str] = set()
+        #: The pipeline's states that the oracle cannot place in a line. Training may, but need not, continue from them.
+        self._unplaced_states: set[str] = set()
         #: The files that the cluster decided to delete, although a node may not have done so yet.
         self._deleted: set[str] = set()
-        #: For each training job that started from too little, by fencing token: the state that it should have had.
-        self._skipped_states: dict[int, str] = {}
-        #: The state that each branch promotion moved to the parent.
-        self._promoted_states: dict[str, str] = {}
-        #: The sequence number of each population member's last restart.
-        self._restart_seqs: dict[str, int] = {}
+        self._imported_models: set[str] = set()
+        self._evaluated_models: set[str] = set()
+        #: The start of each training job, by fencing token.
+        self._starts: dict[int, Start] = {}
+        #: The model that each branch promotion has moved to the parent.
+        self._promoted_models: dict[str, str] = {}
         #: The newest model that belongs to each state.
         self.models_by_state: dict[str, str] = {}
         #: When the training of each config last produced a model.
@@ -47,36 +67,14 @@ class TrainingOracle:
 
     def find_newest_state(self, config: str) -> str:
         """Return the newest state of a config's line that exists, or an empty string."""
-        if config == TRIAL_CONFIG:
-            return ""  # Its line ends with each deletion, which a restore can undo.
-        # A model without state, which an operator has chosen, hides the states before it.
-        return next(filter(self.exists, takewhile(bool, reversed(self._lines[config]))), "")
+        return next(filter(self.exists, self._lines[config].iter_states()), "")
 
-    def _state_of(self, model: str) -> str:
-        return self._programs.weights[model].state if model else ""
+    def list_states_for_rollback(self, config: str) -> list[str]:
+        """Return the newest state of each line to which a rollback can return."""
+        return [next(filter(self.exists, reversed(line.states)), "") for line in self._lines[config].lines[1:]]
 
-    def start_new_line(self, config: str, model: str) -> None:
-        """Record that an operator has asked for training to continue from a model."""
-        self._lines[config] = [self._state_of(model)]
-
-    def observe_restore(self) -> None:
-        """Forget the branch promotions and the restarts of branches that the restore has undone."""
-        branches = self._world.state.branches
-        for key, seq in self._restart_seqs.items():
-            if key in branches and branches[key].since != seq:
-                self.start_new_line(key, branches[key].model)
-        for key in list(self._promoted_states):
-            if key not in branches or branches[key].taken_over is None:
-                del self._promoted_states[key]
-
-    def observe_start(self, job: Job) -> None:
-        if job.work_type != "training" or job.rank:
-            return
-        counts = self._programs.training_counts
-        input_state = find_input(self._world.state.work[job.work], "state")
-        newest_state = self.find_newest_state(job.config)
-        if counts[input_state] < counts[newest_state]:
-            self._skipped_states[job.fence] = newest_state
+    def _report(self, description: str) -> None:
+        self._world.findings.report(Rule.TRAINING, description)
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
@@ -85,50 +83,198 @@ class TrainingOracle:
                 self._deleted.add(digest)
             case RemoveArtifacts(digests=digests):
                 self._deleted.update(digests)
-            case CompleteJob():
-                self._observe_result(command)
-            case StartBranches(branches=specs):
-                for spec in specs:
-                    self.start_new_line(spec.branch, state.branches[spec.branch].model)
-            case StartGrowth(branch=key):
-                self.start_new_line(key, "")
-            case EndRound(round=finished) if finished.weakest:
-                self.start_new_line(finished.weakest, state.branches[finished.weakest].model)
-                self._restart_seqs[finished.weakest] = state.branches[finished.weakest].since
-            case TakeOverBranch(branch=key):
-                branch = state.branches[key]
-                if branch.taken_over is not None and branch.taken_over.model is not None:
-                    self._promoted_states[key] = self._state_of(branch.taken_over.champion)
-                    self._lines[branch.spec.parent].append(self._promoted_states[key])
-            case TakeBackBranch(branch=key):
-                parent, promoted_state = state.branches[key].spec.parent, self._promoted_states.pop(key, None)
-                # A promotion replaces the model from which the branch continues until it has a state of its own.
-                self._lines[key][0] = self._state_of(state.branches[key].model)
-                # Only the promotion's own entry goes. The models that the parent has trained since then remain.
-                if promoted_state in self._lines[parent]:
-                    self._lines[parent].remove(promoted_state)
+            case RegisterArtifact(digest=digest, artifact_kind="model"):
+                self._imported_models.add(digest)
+            case RegisterOrphan(digest=digest, artifact_kind="model") if digest in state.models:
+                self._observe_recovered_model(digest)
+            case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
+                self._check_model_of_new_item(state.work[name])
+            case CompleteJob(job=name):
+                self._observe_result(state.jobs[name])
+            case RefuseModel(config=key, model=digest) if digest not in self._evaluated_models:
+                if self._is_in_current_line(key, digest):
+                    self._report(f"{digest[:12]} continues the line of {key}, but was refused: {command.reason}")
+            case PromoteModel() | RollbackModel():
+                self._observe_champion(command)
+            case _:
+                self._observe_branch_command(command)
 
-    def _observe_result(self, result: CompleteJob) -> None:
+    # --- The operator's choices ---------------------------------------------------------------------
+
+    def _change_lines(self, config: str) -> ChosenLines:
+        self._changed_at_index[config] = self._world.cluster.machine.index
+        return self._lines[config]
+
+    def _restart_lines(self, config: str, model: str) -> None:
+        self._undecided.discard(config)
+        lines = self._change_lines(config)
+        lines.lines.clear()
+        if model:
+            lines.start_line(model)
+
+    def _trains_with_state(self, config: str) -> bool:
+        line = self._lines[config].current
+        return self._world.state.keeps_training_state(config) and line is not None and any(line.states)
+
+    def _is_in_current_line(self, config: str, model: str) -> bool:
+        line = self._lines[config].current
+        return line is not None and model in line.models
+
+    def _observe_champion(self, command: PromoteModel | RollbackModel) -> None:
+        key, model, replaced = command.config, command.model, command.previous
+        if model == replaced or key in self._undecided:
+            return
+        is_rollback = isinstance(command, RollbackModel)
+        is_chosen = isinstance(command, RollbackModel) or command.evidence.kind == "operator"
+        follows_champion = not self._trains_with_state(key)
+        line = self._lines[key].find_line(model)
+        if line is None and (follows_champion or (model in self._imported_models and not is_rollback)):
+            self._change_lines(key).start_line(model)
+            return
+        is_other_line = line is not None and line is not self._lines[key].current
+        if is_other_line and (
+            follows_champion or (is_chosen and replaced not in line.models and self._can_resume(line))
+        ):
+            self._change_lines(key).resume_line(line)
+        if is_chosen and not self._trains_with_state(key):
+            self._change_lines(key).abandon_descendants(replaced, model)
+
+    def _can_resume(self, line: Line) -> bool:
+        """Return False if an operator has removed all states of a line. The `files` rule protects them otherwise."""
+        return not line.states[-1] or any(digest in self._world.state.artifacts for digest in line.states)
+
+    def _observe_branch_command(self, command: Command) -> None:
+        state = self._world.state
+        match command:
+            case StartBranches(branches=specs) | StartPopulation(members=specs):
+                for spec in specs:
+                    self._restart_lines(spec.branch, state.branches[spec.branch].model)
+            case StartGrowth(branch=key):
+                self._restart_lines(key, "")
+            case EndRound(round=finished) if finished.weakest:
+                self._restart_lines(finished.weakest, state.branches[finished.weakest].model)
+            case DeleteResource(resource=resource):
+                self._restart_lines(resource.removeprefix("config/"), "")
+            case TakeOverBranch(branch=key):
+                self._observe_branch_promotion(key)
+            case SwitchNetwork(gauntlet=name):
+                self._observe_branch_promotion(state.gauntlets[name].spec.config)
+            case TakeBackBranch(branch=key):
+                self._observe_branch_rollback(key)
+
+    def _observe_branch_promotion(self, key: str) -> None:
+        branch = self._world.state.branches[key]
+        if branch.taken_over.model is not None:
+            self._promoted_models[key] = branch.taken_over.champion
+            if branch.spec.parent not in self._undecided:
+                self._change_lines(branch.spec.parent).start_line(branch.taken_over.champion)
+
+    def _observe_branch_rollback(self, key: str) -> None:
+        state = self._world.state
+        parent, promoted = state.branches[key].spec.parent, self._promoted_models.get(key)
+        period = state.champion_periods.get(f"{parent} {state.index.champion_period_counts[parent]}")
+        if period is not None and period.cause == "branch_rollback" and period.started_at_ms == state.now_ms:
+            replaced = state.champion_periods[f"{parent} {period.number - 1}"].model
+            self._observe_champion(RollbackModel(parent, period.model, replaced, ""))
+        lines = self._change_lines(parent)
+        line = next((line for line in lines.lines if line.first_model == promoted), None)
+        if line is None or len(lines.lines) == 1:
+            return
+        if line is not lines.current or (self._trains_with_state(parent) and self._can_resume(lines.lines[1])):
+            lines.lines.remove(line)
+
+    # --- Restores -----------------------------------------------------------------------------------
+
+    def observe_restore(self) -> None:
+        """Give up the lines that have changed since the backup, which is the limit "A restore forgets decisions"."""
+        state, first_new_index = self._world.state, self._world.cluster.machine.index
+        self._promoted_models = {key: row.taken_over.champion for key, row in state.branches.items() if row.taken_over}
+        for key, index in self._changed_at_index.items():
+            if index >= first_new_index:
+                self._unplaced_states.update(digest for line in self._lines[key].lines for digest in line.states)
+                self._lines[key].lines.clear()
+                self._undecided.add(key)
+
+    def _observe_recovered_model(self, digest: str) -> None:
+        """Accept a model that the cluster has recovered, even if it descends from a decision that the restore undid."""
+        key = self._world.state.models[digest].config
+        stored_line = next(iter(get_training_lines(self._world.state, key)), ())
+        lines = self._lines[key]
+        if (
+            lines.current is not None
+            and not lines.find_line(digest)
+            and any(step.model == digest for step in stored_line)
+        ):
+            lines.current.models.add(digest)
+            self._unplaced_states.add(self._programs.weights[digest].state)
+
+    def _adopt_stored_lines(self, key: str) -> None:
+        self._undecided.remove(key)
+        self._change_lines(key).lines = [
+            Line(line[-1].model, {step.model for step in line}, [step.state for step in reversed(line)])
+            for line in get_training_lines(self._world.state, key)
+        ]
+
+    # --- Training jobs ------------------------------------------------------------------------------
+
+    def _check_model_of_new_item(self, item: Work) -> None:
+        key, model = item.spec.config, find_input(item, "init")
+        if key not in self._undecided and not find_input(item, "state") and not self._is_in_current_line(key, model):
+            self._report(f"{item.work} starts from {model[:12]}, which is not in the chosen line of {key}")
+
+    def observe_start(self, job: Job) -> None:
+        item = self._world.state.work[job.work]
+        if job.work_type == "evaluation":
+            self._evaluated_models.update(item.reads)
+        if job.work_type != "training" or job.rank or is_from_user(item):
+            return
+        lines, input_state = self._lines[job.config], find_input(item, "state")
+        newest_state = self.find_newest_state(job.config) if item.spec.template == "train" else ""
+        is_permitted = input_state == newest_state or (bool(input_state) and input_state in self._unplaced_states)
+        self._starts[job.fence] = Start(lines.current, "" if is_permitted else newest_state)
+
+    def _observe_result(self, job: Job) -> None:
         """Judge a training job only if its result is accepted, because cancelling a wrong start does no harm."""
         state = self._world.state
-        job = state.jobs[result.job]
-        if not job.outputs:
+        item = state.work[job.work]
+        training = chains.find_originating_training_item(state, item)
+        is_accepted = item.status is WorkStatus.COMPLETED and item.job == job.job and bool(job.outputs)
+        if not is_accepted or is_from_user(item) or training.spec.work_type != "training":
             return
-        skipped_state = self._skipped_states.pop(job.fence, "")
-        if self.exists(skipped_state):
-            counts = self._programs.training_counts
-            input_state = find_input(state.work[job.work], "state")
-            self._world.findings.report(
-                Rule.TRAINING,
-                f"{job.job} continued from {counts[input_state]} training jobs, although the state "
-                f"{skipped_state[:12]} with {counts[skipped_state]} is on an intact disk",
+        key = job.config
+        models = [output.digest for output in job.outputs if output.digest in state.models]
+        states = [output.digest for output in job.outputs if output.kind == TRAINING_STATE]
+        if models:
+            self.trained_at_ms[key] = self._world.now_ms
+        if key in self._undecided:
+            self._adopt_stored_lines(key)
+            return
+        start = self._starts.get(state.jobs[training.job].fence, Start(None, ""))
+        if training is item and self.exists(start.skipped_state):
+            counts, input_state = self._programs.training_counts, find_input(item, "state")
+            self._report(
+                f"{job.job} continued from the state {input_state[:12]} with {counts[input_state]} training jobs, "
+                f"although {start.skipped_state[:12]} with {counts[start.skipped_state]} is on an intact disk"
             )
-        for output in job.outputs:
-            if output.kind == TRAINING_STATE:
-                self._lines[job.config].append(output.digest)
-            elif output.digest in state.models:
-                self.models_by_state[self._state_of(output.digest)] = output.digest
-                self.trained_at_ms[job.config] = self._world.now_ms
-                # The model of a stopped job has no state of its own, so it carries a promoted state forward.
-                if self._state_of(output.digest) in self._promoted_states.values():
-                    self._lines[job.config].append(self._state_of(output.digest))
+        if self._continues_line(training, start):
+            self._extend_line(key, models, states)
+        else:
+            # The cluster may not know yet that the skipped state is lost, and then discards the result.
+            self._unplaced_states.update(states if start.skipped_state else ())
+            for model in models:
+                self._observe_recovered_model(model)
+
+    def _continues_line(self, training: Work, start: Start) -> bool:
+        key = training.spec.config
+        if start.line is None or start.line is not self._lines[key].current or start.skipped_state:
+            return False
+        return bool(find_input(training, "state")) or self._is_in_current_line(key, find_input(training, "init"))
+
+    def _extend_line(self, key: str, models: list[str], states: list[str]) -> None:
+        line = self._lines[key].current
+        line.states += states
+        line.models.update(models)
+        for model in models:
+            self.models_by_state[self._programs.weights[model].state] = model
+            if self._world.state.models[model].status is ModelStatus.REJECTED:
+                self._report(f"{model[:12]} continues the line of {key}, but was rejected untested")

@@ -1,0 +1,17 @@
+"""Rejects a candidate model."""
+
+from __future__ import annotations
+
+from statemachine.feature_levels import EVENT_DETAILS
+from statemachine.schema.models import ModelStatus
+from statemachine.txn import Txn
+from statemachine.types import Evidence
+
+
+def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
+    model = txn.models.require(digest)
+    if model.status is ModelStatus.CANDIDATE:
+        evidence_fields = {"evidence": evidence} if txn.cluster.supports(EVENT_DETAILS) else {}
+        txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
+        event_fields = txn.event_details_if_supported(reason=evidence.note, games=str(evidence.games))
+        txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)

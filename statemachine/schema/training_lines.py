@@ -1,0 +1,29 @@
+"""Row types for the line of training: the models and states from which a config's training continues."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class LineStep(Struct, frozen=True, gc=False):
+    """A model, and the training state that belongs to it, from which a training job can start."""
+
+    model: str
+    #: Empty if the model has no state.
+    state: str = ""
+    #: The sequence number at which the step joined its line.
+    seq: int = 0
+
+
+#: The steps of one line, newest first. The last step is the model with which the line started.
+Line = tuple[LineStep, ...]
+
+
+class TrainingLines(Struct, frozen=True, gc=False):
+    """The lines of training of one config or branch."""
+
+    config: str
+    #: The current line, followed by the lines that it has replaced. A rollback returns to one of those.
+    lines: tuple[Line, ...]
+    #: The sequence number at which the config changed to its current line, or 0 if that is its first line.
+    changed_seq: int = 0
