@@ -17,6 +17,7 @@ from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.commands import (
+    AttributedCommand,
     Command,
     Effect,
     IdempotentCommand,
@@ -52,9 +53,11 @@ def _authorize_and_encode_command(call: RequestContext, command: Command) -> Val
     try:
         data = ValidatedCommandBytes(encode_command(admitted_command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
-        raise Problem(
-            Code.INVALID, f"invalid {command.__struct_config__.tag} command: {decoder_errors.explain(error)}"
-        ) from None
+        explanation = decoder_errors.explain(error)
+        if isinstance(admitted_command, AttributedCommand):
+            # The wrapper is not part of the request, so the path of the field omits it.
+            explanation = explanation.replace("$.command.", "$.", 1)
+        raise Problem(Code.INVALID, f"invalid {command.__struct_config__.tag} command: {explanation}") from None
     if len(data) > MAX_COMMAND_BYTES:
         raise Problem("too_large", f"the command is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
     return data

@@ -29,6 +29,7 @@ from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.feature_levels import EXACT_LLR
+from statemachine.models.training_line import find_head
 from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
@@ -111,6 +112,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "waiting for the first model"
     if (waiting := len(list_untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
+    if find_head(state, key) is None:
+        return "waiting for a champion whose file is on a reachable node; see `ringrift-node status`"
     return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
 
 

@@ -41,13 +41,23 @@ def infer_training_lines(state: State, key: str) -> tuple[Line, ...]:
     return (tuple(first_steps.values()),) if steps else ()
 
 
+def _list_models(state: State, key: str) -> list[tuple[int, str]]:
+    """Return a config's models, oldest first. A promoted branch gets its champion back if it is rolled back."""
+    models = list(state.index.models.get(key, ()))
+    branch = state.branches.get(key)
+    moved_model = branch.taken_over.model if branch is not None and branch.taken_over is not None else None
+    if moved_model is None or moved_model.digest not in state.models:
+        return models
+    return sorted([*models, (moved_model.seq, moved_model.digest)])
+
+
 def _iter_steps_of_models(state: State, key: str) -> Iterator[LineStep]:
     """Yield the models whose files exist, newest first, and then the model that a branch has inherited."""
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
     training = _find_unfinished_training(state, key)
     keeps_state = state.keeps_training_state(key)
-    for seq, digest in reversed(state.index.models.get(key, ())):
+    for seq, digest in reversed(_list_models(state, key)):
         model = state.models[digest]
         if seq <= since or digest not in state.artifacts:
             continue
@@ -79,7 +89,7 @@ def _list_steps_of_states(state: State, key: str) -> list[LineStep]:
         origin = infer_artifact_origin(state.artifacts[digest])
         if seq > since and origin.purpose is Purpose.TRAINING and not origin.stage:
             steps[digest] = LineStep(state.artifacts[digest].parent, digest, seq)
-    for seq, digest in state.index.models.get(key, ()):
+    for seq, digest in _list_models(state, key):
         model = state.models[digest]
         row = state.artifacts.get(get_training_state_digest(state, model))
         if row is None or seq <= since or _is_reproduced(state, model):

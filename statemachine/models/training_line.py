@@ -249,7 +249,7 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     state, model = txn.state, txn.models.require(champion)
     lines = _get_stored_lines(state, key)
     own_line = next((line for line in lines if _has_model(line, champion)), None)
-    is_import = get_model_origin(state.artifacts, model).purpose is Purpose.IMPORT and cause not in ROLLBACK_CAUSES
+    is_import = _counts_as_import(state, model, cause)
     follows_champion = not _trains_with_state(state, key)
     is_chosen = cause not in (PeriodCause.GATING, PeriodCause.UNGATED)
     if cause is PeriodCause.BRANCH_PROMOTION or (own_line is None and (is_import or follows_champion)):
@@ -262,6 +262,13 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
             _change_line(txn, key, (own_line, *(line for line in lines if line is not own_line)))
     if is_chosen and not _trains_with_state(state, key):
         _drop_descendants(txn, key, replaced, champion)
+
+
+def _counts_as_import(state: State, model: Model, cause: PeriodCause) -> bool:
+    """Return whether a promoted model comes from outside. An operator may also choose any other model without state."""
+    if cause is PeriodCause.OPERATOR and not get_training_state_digest(state, model):
+        return True
+    return get_model_origin(state.artifacts, model).purpose is Purpose.IMPORT and cause not in ROLLBACK_CAUSES
 
 
 def _trains_with_state(state: State, key: str) -> bool:
@@ -284,8 +291,9 @@ def _drop_descendants(txn: Txn, key: str, replaced: str, champion: str) -> None:
         ancestors = iter_model_and_ancestors(txn.state, digest)
         return next((ancestor for ancestor in ancestors if ancestor in (champion, replaced)), champion) == replaced
 
-    steps = (step for step in line if step.model in champion_ancestors or not descends_from_replaced(step.model))
-    _store_lines(txn, key, (tuple(steps), *replaced_lines))
+    # The first step stays, because it identifies the line.
+    steps = (step for step in line[:-1] if step.model in champion_ancestors or not descends_from_replaced(step.model))
+    _store_lines(txn, key, ((*steps, line[-1]), *replaced_lines))
 
 
 def _change_line(txn: Txn, key: str, lines: Sequence[Line]) -> None:

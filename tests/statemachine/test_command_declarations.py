@@ -14,6 +14,7 @@ import pytest
 from statemachine import commands, feature_levels, transitions
 from statemachine.commands import COMMAND_TYPES, Command
 from statemachine.commands.base import BaseCommand
+from statemachine.commands.origins import RowOrigin
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.machine import HANDLERS
 from statemachine.transitions import check_transitions_match_commands, handles
@@ -86,7 +87,7 @@ def test_a_transition_of_a_command_that_cannot_be_decoded_is_rejected() -> None:
 
 def test_every_module_of_commands_is_imported() -> None:
     modules = {module.name for module in pkgutil.iter_modules(commands.__path__, f"{commands.__name__}.")}
-    assert {kind.__module__ for kind in COMMAND_TYPES} == modules - {BaseCommand.__module__}
+    assert {kind.__module__ for kind in COMMAND_TYPES} == modules - {BaseCommand.__module__, RowOrigin.__module__}
 
 
 def test_the_level_of_every_command_is_a_named_rule() -> None:

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from statemachine.commands import (
+    AttributedCommand,
     Effect,
     IdempotentCommand,
     SignedCommand,
@@ -58,7 +59,7 @@ def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch
 
 
 def test_every_command_has_exactly_one_transition():
-    assert set(HANDLERS) == {*get_args(Effect), IdempotentCommand, SignedCommand}
+    assert set(HANDLERS) == {*get_args(Effect), IdempotentCommand, SignedCommand, AttributedCommand}
 
 
 def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():

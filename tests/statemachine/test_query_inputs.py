@@ -7,14 +7,24 @@ from collections.abc import Callable
 import pytest
 
 from statemachine import settings as st
+from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import PauseCluster
+from statemachine.commands.configs import PauseConfig
 from statemachine.errors import Code
 from statemachine.machine import StateMachine
 from statemachine.query_inputs import CLOCK_RESOLUTION_MS, INDEX_SOURCES, STATE_SOURCES, InputRecorder, QueryInputs
 from statemachine.state import State
 from tests.statemachine.invariants import plain_indexes
 from tests.support.histories import generate_history
-from tests.support.state_machine import add_claimable_work, add_work, change_setting, given, join_node
+from tests.support.state_machine import (
+    CONFIG,
+    add_claimable_work,
+    add_work,
+    change_setting,
+    define_game_config,
+    given,
+    join_node,
+)
 
 
 def record_inputs(query: Callable[[State], object], state: State) -> QueryInputs:
@@ -39,6 +49,21 @@ def test_reads_inside_methods_of_the_state_and_its_indexes_are_recorded():
     assert (queue_inputs.have_changed(cluster.state), setting_inputs.have_changed(cluster.state)) == (True, False)
     cluster.when(change_setting("controller/training", st.Controller(enabled=False)))
     assert setting_inputs.have_changed(cluster.state)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        PauseConfig(CONFIG),
+        StartBranches((BranchSpec(f"{CONFIG}.b", CONFIG, "b", anew=True),)),
+        define_game_config("other"),
+    ],
+)
+def test_every_change_of_the_configs_in_effect_wakes_a_query_that_reads_them(change):
+    cluster = given(define_game_config())
+    inputs = record_inputs(lambda state: state.configs(), cluster.state)
+    cluster.apply_steps(change)
+    assert inputs.have_changed(cluster.state)
 
 
 def test_a_refused_command_is_no_change():

@@ -11,9 +11,9 @@ from statemachine.commands.branches import TakeBackBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.growth import GrowthStep, NetworkSize, StartGrowth, SwitchNetwork
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.equal_time import build_equal_time_test_prefix
 from statemachine.evaluation.sprt import evaluate_sprt
 from statemachine.feature_levels import NETWORK_GROWTH
+from statemachine.generated_ids import build_equal_time_test_id
 from statemachine.models.networks import list_growth_attempts
 from statemachine.schema.branches import BranchStatus
 from statemachine.state import State
@@ -41,7 +41,7 @@ def generate_growth_commands(state: State, rng: random.Random) -> Iterator[Comma
             yield TakeBackBranch(attempts[-1].branch, "test")
         name = f"{KEY}.grow{len(attempts) + 1}"
         yield StartGrowth(name, KEY, champion, STEP, 1_000)
-    test_name = f"{build_equal_time_test_prefix(name)}g1-t0"
+    test_name = build_equal_time_test_id(name, 1, 0)
     test = state.gauntlets.get(test_name)
     if test is None:
         yield from _add_first_champion(state, name)

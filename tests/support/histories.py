@@ -19,7 +19,7 @@ import msgspec
 from statemachine import queries, snapshot_format
 from statemachine import settings as st
 from statemachine.accounting import speeds
-from statemachine.commands import Command, IdempotentCommand, SignedCommand, encode_command
+from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand, encode_command
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -77,7 +77,15 @@ from statemachine.commands.models import (
     ReproduceModel,
     RollbackModel,
 )
-from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
+from statemachine.commands.origins import Creator, Purpose, RowOrigin
+from statemachine.commands.orphans import (
+    Origin,
+    RegisterOrphan,
+    RegisterOrphan2,
+    RegisterOrphan3,
+    ReportOrphanedStates,
+    ReportOrphans,
+)
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -128,18 +136,22 @@ from statemachine.commands.work import (
     RetryWork,
 )
 from statemachine.entries import encode_entry
-from statemachine.experiments.searches import build_evaluation_item_name
 from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     CONFIG_CONTROLS,
     NODE_REVIEWS,
     OPTION_SEARCHES,
+    ORIGINS,
     SPEED_MEASUREMENT,
     SUPPORTED_FEATURE_LEVEL,
     TEST_CONDITIONS,
 )
+from statemachine.generated_ids import build_search_item_id
 from statemachine.machine import StateMachine
+from statemachine.models.training_line import find_head
+from statemachine.origins import add_item_origin, build_pipeline_origin
+from statemachine.reasons import add_reason_code
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -154,6 +166,7 @@ from statemachine.types import (
     Input,
     JobProgress,
     Output,
+    ReasonCode,
     Scope,
     Take,
     VoterInfo,
@@ -544,7 +557,7 @@ def _searches(state: State, rng: random.Random) -> Iterator[Command]:
     values = tuple((str(rng.random()),) for _ in range(3))
     yield BeginGeneration(name, row.generation + 1, values, "state")
     for number in range(rng.randint(0, 3)):
-        yield add_work(build_evaluation_item_name(name, row.generation + 1, number), "search")
+        yield add_work(build_search_item_id(name, row.generation + 1, number), "search")
         yield TellCandidate(name, row.generation + 1, number, str(rng.randint(-9, 9)))
     if rng.random() < 0.2:
         yield EndSearch(name, rng.choice(("completed", "cancelled", "failed")), "test")
@@ -690,6 +703,30 @@ def _config_controls(state: State, rng: random.Random) -> Iterator[Command]:
     yield ChangeConfig(config, overrides=rng.choice((None, {"weight": "3"})), limits=(limit,))
 
 
+def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(ORIGINS):
+        return
+    config, number = rng.choice(_configs(state)), rng.randrange(300)
+    if head := find_head(state, config):
+        training = AddWork(f"item{number}", "training", config, template="run", inputs=(Input("init", head.model),))
+        yield add_item_origin(state.cluster, training, build_pipeline_origin(Purpose.TRAINING))
+    requested = RowOrigin(rng.choice((Creator.ADMIN, Creator.USER)), Purpose.REQUEST)
+    yield AttributedCommand(requested, AddWork(f"selfplay-{config}-{number}", "selfplay", config, ttl_ms=30_000))
+    endings = (
+        CancelWork(rng.choice([*state.work, "unknown"]), "a test"),
+        ConcludeGauntlet(rng.choice([*state.gauntlets, "unknown"]), "abandoned", Evidence("gauntlet")),
+        EndPlan(rng.choice([*state.plans, "unknown"]), "abandoned"),
+    )
+    yield add_reason_code(state.cluster, rng.choice(endings), rng.choice(tuple(ReasonCode)))
+    digest, origin = (
+        digest_of(f"recovered state {number}"),
+        rng.choice((requested, build_pipeline_origin(Purpose.TRAINING))),
+    )
+    yield RegisterOrphan3(
+        digest, 5, "training-state", (rng.choice(PEERS),), config, origin=Origin(number), row_origin=origin
+    )
+
+
 #: Generators of the commands and settings of feature level 2.
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
@@ -698,6 +735,7 @@ _LEVEL_4_MAKERS = (
     _orphans,
     _ratings,
     _resumptions,
+    _row_origins,
     _reviews,
     _windows,
     generate_command_runs,

@@ -42,7 +42,7 @@ def install() -> None:
     """Patch the product into the next release. Call this before other modules import the patched names."""
     known: Any = commands
     known.Effect = commands.Effect | Salute
-    known.Command = known.Effect | commands.IdempotentCommand | commands.SignedCommand
+    known.Command = known.Effect | commands.IdempotentCommand | commands.SignedCommand | commands.AttributedCommand
     known._decoder = msgspec.msgpack.Decoder(known.Command)
     changed: Any = feature_levels
     changed.SUPPORTED_FEATURE_LEVEL = LEVEL

@@ -28,7 +28,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan, StartPlan2, StartPlan3
 from statemachine.commands.searches import EndSearch, StartOptionSearch, StartSearch, StartSearch2, TellCandidate
-from statemachine.commands.work import AddWork, AddWork2, CancelWork, DismissFailures, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, AddWork4, CancelWork, DismissFailures, PlaceWork, RetryWork
 from statemachine.settings import Host
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.projects import ProjectVersion
@@ -112,7 +112,7 @@ def test_every_built_in_placeholder_is_classified():
 
 def test_every_command_of_the_submit_scope_is_classified():
     checked = {AddWork, AddWork2, RetryWork, ReproduceModel, StartGauntlet, StartPlan, StartPlan2, StartPlan3}
-    checked |= {StartSearch, StartOptionSearch, StartSearch2}
+    checked |= {StartSearch, StartOptionSearch, StartSearch2, AddWork4}
     start_nothing = {CancelWork, StopJob, RecordMatch, RecordPlanGames, ForfeitMatch, EndPlan, TellCandidate, EndSearch}
     start_nothing.add(DismissFailures)
     assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.SUBMIT} == checked | start_nothing
@@ -219,7 +219,7 @@ async def test_a_raw_or_forwarded_proposal_is_checked(
     """A follower forwards commands to `POST /propose` of a voter, with the caller's token."""
     install(replica, Template(argv=("{python}", "{each:run0}", "{engine}")))
     index = replica.machine.index
-    response = await propose_with_token(auth_client, "submit", item("harmless"), command)
+    response = await propose_with_token(auth_client, "submit", CancelWork("sp-0", "harmless"), command)
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
 
 
@@ -320,7 +320,6 @@ def test_a_player_names_no_version_but_the_selected_one(form: str, guarded: Serv
             item(params={"participant_b": player}),
             StartPlan("p", CONFIG, Format.FIXED, ("random", player), 2),
             StartGauntlet("g", CONFIG, CHAMPION, player),
-            StartGauntlet("g", CONFIG, CHAMPION, "random", baselines=(player,)),
             StartSearch("s", (Dimension("participant_a", choices=("random", player)),), item(), "loss"),
         ]
         assert [is_allowed(guarded, command) for command in commands] == [expected] * len(commands)

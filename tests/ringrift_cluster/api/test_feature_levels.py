@@ -11,7 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import PauseConfigAtLimit
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
-from statemachine.commands.gauntlets import ResumeGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet2, ResumeGauntlet
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
@@ -22,7 +22,7 @@ from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, 
 from statemachine.commands.populations import EndRound
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, StartSearch
-from statemachine.commands.work import AddWork2, AddWork3
+from statemachine.commands.work import AddWork2, AddWork3, AddWork4, CancelWork2
 from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, MACHINE_INVENTORY
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
@@ -99,6 +99,9 @@ def test_every_gated_command_has_a_description() -> None:
         PurgeConfig,
         PauseConfigAtLimit,
         RecheckVerdict,
+        AddWork4,
+        CancelWork2,
+        ConcludeGauntlet2,
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     of_agents |= {ReportResume, SaveCheckpoint2}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.work_items import choose_next_item_name
+from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
 from statemachine.feature_levels import RETRY_AFTER_CHANGE, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion
 from tests.support.state_machine import (
@@ -39,6 +39,6 @@ def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, level, cha
         cluster.apply_steps(add_work("t-0", "training", depends_on=(failed_item,)))
     cluster.apply_steps(assign_work(failed_item, "a"), fail_job(failed_item))
     cluster.advance_time(1)
-    assert choose_next_item_name(cluster.state, "t") is None
+    assert choose_next_item_name(cluster.state, ItemSeries("t")) is None
     cluster.apply_steps(change)
-    assert choose_next_item_name(cluster.state, "t") == next_name
+    assert choose_next_item_name(cluster.state, ItemSeries("t")) == next_name

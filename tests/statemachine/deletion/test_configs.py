@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
-from ringrift_cluster.controllers.work_items import choose_next_item_name
+from ringrift_cluster.controllers.work_items import build_initial_series, build_training_series, choose_next_item_name
 from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.configs import PauseConfig, ResumeConfig
@@ -336,17 +336,17 @@ def test_late_and_automatic_commands_do_not_bring_a_config_back(cluster, command
 
 
 def test_a_new_config_of_the_same_name_starts_from_nothing_with_new_item_ids(cluster):
-    stems = (f"initial-{CONFIG}", f"training-{CONFIG}-g1")
     used_ids = set(cluster.state.work)
     for _ in range(2):
         cluster.apply_steps(DELETE, define_game_config())
         assert list_rows_that_mention(cluster.state, CONFIG) == [f"settings {RESOURCE}"]
-        for stem in stems:
-            name = choose_next_item_name(cluster.state, stem)
+        for work_type, build_series in (("initial", build_initial_series), ("training", build_training_series)):
+            series = build_series(cluster.state, CONFIG)
+            name = choose_next_item_name(cluster.state, series)
             assert name not in used_ids
             used_ids.add(name)
-            cluster.apply_steps(add_work(name, stem.partition("-")[0]))
-            assert choose_next_item_name(cluster.state, stem) is None
+            cluster.apply_steps(add_work(name, work_type))
+            assert choose_next_item_name(cluster.state, series) is None
 
 
 def test_only_orphans_from_after_the_deletion_are_registered(cluster):

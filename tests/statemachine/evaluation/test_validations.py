@@ -2,11 +2,8 @@
 
 from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.validations import (
-    find_failed_validation_item,
-    iter_candidates_with_failed_evaluation,
-    list_validation_items_and_next_name,
-)
+from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
+from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

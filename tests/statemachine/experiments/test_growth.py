@@ -10,13 +10,19 @@ from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches,
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.growth import GrowthStep, NetworkSize, StartGrowth, SwitchNetwork
 from statemachine.commands.matches import VoidNodeMatches
+from statemachine.commands.models import PromoteModel
+from statemachine.commands.origins import Purpose
+from statemachine.commands.orphans import Origin, RegisterOrphan3
 from statemachine.deletion.config_rows import collect_config_rows
 from statemachine.deletion.configs import plan_config_deletion
 from statemachine.errors import Code, Rejected
 from statemachine.evaluation.elo import get_config_match_results
 from statemachine.models.registry import list_deletable_models
+from statemachine.models.training_line import find_head
+from statemachine.origins import build_pipeline_origin
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings import Retention
+from statemachine.types import Evidence
 from tests.support.deletions import confirm_deletion, list_rows_that_mention
 from tests.support.growth import ATTEMPT, KEY, LOSES, NETWORK, WINS, GrowingFleet
 from tests.support.state_machine import change_setting, digest_of
@@ -116,3 +122,17 @@ def test_switches_are_rolled_back_newest_first_and_keep_the_champions_that_this_
         assert find_refusal(fleet, TakeBackBranch(attempt.branch, "undo")) is None
         assert fleet.champion == attempt.taken_over.before
         assert fleet.state.branches[attempt.branch].status is BranchStatus.COMPLETED
+
+
+def test_a_rollback_also_leaves_a_network_whose_attempt_was_lost_in_a_restore():
+    fleet = GrowingFleet(replace(NETWORK, stall_candidates=100))
+    fleet.apply(start_attempt(fleet))
+    attempt = fleet.run_until_attempt_ends()
+    recovered, origin = digest_of("of a later attempt"), Origin(fleet.state.cluster.seq + 1_000)
+    row_origin = build_pipeline_origin(Purpose.TRAINING)
+    registration = RegisterOrphan3(recovered, 10, "model", ("node-0",), KEY, origin=origin, row_origin=row_origin)
+    promotion = PromoteModel(KEY, recovered, fleet.champion, Evidence("operator", note="stronger"))
+    for command in (registration, promotion, TakeBackBranch(attempt.branch, "undo")):
+        assert find_refusal(fleet, command) is None
+    assert fleet.champion == attempt.taken_over.before
+    assert find_head(fleet.state, KEY).model == fleet.champion

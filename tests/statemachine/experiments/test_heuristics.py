@@ -8,11 +8,11 @@ from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtif
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
 from statemachine.experiments.heuristics import (
-    ab_test_name_for_weights,
     player_name_for_weights,
     selfplay_weights_digest,
 )
 from statemachine.feature_levels import HEURISTIC_PLAYERS
+from statemachine.generated_ids import build_weights_test_id
 from statemachine.types import Format
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
@@ -26,13 +26,13 @@ def file(digest: str, kind: str = "heuristic", config: str = CONFIG) -> Register
 
 def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
     return StartPlan(
-        ab_test_name_for_weights(digest), CONFIG, Format.SEQUENTIAL, (player_name_for_weights(digest), opponent), 100
+        build_weights_test_id(digest), CONFIG, Format.SEQUENTIAL, (player_name_for_weights(digest), opponent), 100
     )
 
 
 def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
     cluster.apply_steps(
-        file(digest), meeting(digest), EndPlan(ab_test_name_for_weights(digest), "completed", winner=winner)
+        file(digest), meeting(digest), EndPlan(build_weights_test_id(digest), "completed", winner=winner)
     )
 
 
@@ -57,7 +57,7 @@ def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
     cluster.apply_steps(
         meeting(NEWER, player_name_for_weights(NEW)),
-        EndPlan(ab_test_name_for_weights(NEWER), "completed", winner=player_name_for_weights(NEW)),
+        EndPlan(build_weights_test_id(NEWER), "completed", winner=player_name_for_weights(NEW)),
     )
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "the newer ones lost"
     cluster.apply_steps(DropHolder(NEW, "worker"))

@@ -144,7 +144,6 @@ def test_a_round_counts_once_and_the_last_one_ends_the_population():
     assert cluster.apply_steps(restart(2, STRONG, WEAK)) is False
     assert [one.number for one in cluster.state.populations[NAME].rounds] == [3]
     assert not cluster.state.populations[NAME].is_over
-    assert cluster.state.populations[NAME].round_plan_name(4) == f"{NAME}-round-4"
     cluster.apply_steps(EndRound(NAME, Round(ROUNDS)))
     assert cluster.state.populations[NAME].is_over
 

@@ -40,6 +40,6 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
 
 def test_cancelling_a_search_cancels_its_confirmations():
     cluster = given(define_template(), START, *RESULT)
-    names = list_reevaluation_work_item_ids(cluster.state.searches["s"])
+    names = list_reevaluation_work_item_ids(cluster.state, cluster.state.searches["s"])
     cluster.apply_steps(*(add_work(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
     assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.errors import Code
-from statemachine.experiments.searches import FAILED, build_evaluation_item_name, map_parameter_names_to_values
+from statemachine.experiments.searches import FAILED, map_parameter_names_to_values
+from statemachine.generated_ids import build_search_item_id
 from statemachine.schema.figures import Totals
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
@@ -93,7 +94,7 @@ def test_generations_follow_each_other(cluster: StateMachineCluster):
 
 
 def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCluster):
-    first, second = (build_evaluation_item_name("s", 1, number) for number in (0, 1))
+    first, second = (build_search_item_id("s", 1, number) for number in (0, 1))
     cluster.apply_steps(
         join_node("a"),
         add_work(first, "search"),
@@ -102,7 +103,7 @@ def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCl
         generation(2, "0.1", "1"),
     )
     assert (cluster.status(first), cluster.status(second)) == ("cancelled", "cancelled")
-    late = build_evaluation_item_name("s", 2, 1)
+    late = build_search_item_id("s", 2, 1)
     cluster.apply_steps(add_work(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
     assert cluster.status(late) == "cancelled"
 
@@ -162,7 +163,7 @@ def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
 
 
 def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachineCluster):
-    name = build_evaluation_item_name("s", 1, 0)
+    name = build_search_item_id("s", 1, 0)
     cluster.apply_steps(join_node("a"), add_work(name, "evaluation"), assign_work(name, "a"))
     cluster.apply_steps(complete_job(name, match=build_pair_result("tuned", "random", 3)))
     assert (cluster.status(name), cluster.state.matches) == ("completed", {})

@@ -9,14 +9,14 @@ from statemachine.alarms.current import active_alarms
 from statemachine.alarms.error_lines import MAX_ERROR_CHARS, summarize_error
 from statemachine.alarms.failed_work import MAX_LISTED_STAGES
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.work import CancelWork, DismissFailures, RetryWork
 from statemachine.errors import Code
 from statemachine.feature_levels import CLEARED_FAILURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import Stage, Step
-from statemachine.types import Evidence, Format
+from statemachine.types import Evidence, Format, ReasonCode
 from tests.statemachine.invariants import check_indexes
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -195,14 +195,14 @@ def test_only_an_abandoned_test_leaves_its_failures_open(status, alerts):
     assert count_failures(cluster) == {}
 
 
-@pytest.mark.parametrize(("note", "alerts"), [("cancelled: enough", 0), ("it broke", 1)])
-def test_an_undecided_candidate_outlasts_a_dismissal_until_its_config_is_paused(note, alerts):
+@pytest.mark.parametrize(("code", "alerts"), [(ReasonCode.CANCELLED, 0), (ReasonCode.OTHER, 1)])
+def test_an_undecided_candidate_outlasts_a_dismissal_until_its_config_is_paused(code, alerts):
     cluster = build_cluster()
     add_champion(cluster)
     cluster.apply_steps(*train_candidate("c"))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), participant("m")))
     fail(cluster, "e", "evaluation", gauntlet="g")
-    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("sprt", note=note)))
+    cluster.apply_steps(ConcludeGauntlet2("g", "abandoned", Evidence("sprt", note="cancelled: enough"), code=code))
     assert len(count_failures(cluster)) == alerts
     cluster.apply_steps(DismissFailures())
     assert [alarm.kind for alarm in active_alarms(cluster.state)] == ["failed_tests"]

@@ -13,7 +13,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.reads import MAX_SCANNED_ROWS
 from ringrift_cluster.config.settings_profiles import demo_profile
 from ringrift_cluster.protocol import problems
-from statemachine.commands import decode_command
+from statemachine.commands import decode_command, unwrap_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
@@ -203,7 +203,7 @@ async def test_logged_commands_are_decodable_by_the_state_machine(
     await client.post("/work/add", json={"work_type": "export", "work_id": "wire"})
     refused = await client.post("/work/add", json={"work_type": "export", "config": "x" * 65})
     assert refused.status_code == 400
-    (only,) = map(decode_command, replica.proposed)
+    (only,) = (unwrap_command(decode_command(data)) for data in replica.proposed)
     assert isinstance(only, AddWork)
     assert only.work == "wire"
 

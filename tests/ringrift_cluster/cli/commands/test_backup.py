@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from executors.storage.store import BlobStore, BlobWriter
 from ringrift_cluster.api.context import Services
@@ -29,10 +30,12 @@ from ringrift_cluster.raft import backup_archive
 from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import KeepModel, PromoteModel
+from statemachine.commands.origins import Purpose
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged
-from statemachine.types import Evidence, Output
+from statemachine.types import Evidence, Input, Output
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
@@ -102,16 +105,20 @@ def test_restore_brings_back_the_files_that_training_needs(
 def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
     cli: Any, voter: FakeVoter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
 ) -> None:
-    voter.commit_commands(define_template(), define_game_config())
-    digests = {}
+    voter.commit_commands(define_template(state=True), define_game_config())
+    digests, inputs = {}, ()
     for run in ("champion", "old", "previous", "newest"):
         kinds = {run: "model", f"{run} state": TRAINING_STATE}
         digests |= {name: store.add(name.encode()) for name in kinds}
-        voter.commit_commands(add_claimable_work(run, "training"), claim_work(run, "a"))
+        item = replace(add_claimable_work(run, "training"), inputs=inputs)
+        origin = build_pipeline_origin(Purpose.TRAINING)
+        voter.commit_commands(add_item_origin(voter.machine.state.cluster, item, origin), claim_work(run, "a"))
         job = voter.machine.state.jobs[f"{run}.1"]
         outputs = tuple(Output(kind, digests[name], len(name), kind) for name, kind in kinds.items())
         voter.commit_commands(CompleteJob(job.job, job.fence, outputs=outputs))
-    voter.commit_commands(PromoteModel(CONFIG, digests["champion"], "", Evidence(kind="operator", note="by hand")))
+        inputs = (Input("init", digests[run]), Input("state", digests[f"{run} state"]))
+        if run == "champion":
+            voter.commit_commands(PromoteModel(CONFIG, digests[run], "", Evidence(kind="operator", note="by hand")))
     if is_newest_removed:
         voter.commit_commands(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
     continued = "previous" if is_newest_removed else "newest"

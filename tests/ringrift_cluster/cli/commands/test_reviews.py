@@ -16,11 +16,11 @@ from ringrift_cluster.protocol.reviews import BookStatus, FaultCounts
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.plans import AbandonPlan, EndPlan
+from statemachine.commands.plans import AbandonPlan, EndPlan, EndPlan2
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.schema.jobs import Job
-from statemachine.types import Evidence, HoldKind
+from statemachine.types import Evidence, HoldKind, ReasonCode
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import build_pair_result, digest_of, model_file
 
@@ -156,7 +156,7 @@ def test_a_book_with_unusable_openings_is_exhausted_when_the_test_ends(cli, vote
     cli(*START)
     play_pairs(voter, "good", 1, 1, openings="0:2", book_size=3, deterministic=1)
     reason = describe_exhausted_book(voter.machine.state, "t", 4)
-    voter.commit_commands(EndPlan("t", "completed", reason, games=4))
+    voter.commit_commands(EndPlan2("t", "completed", reason, games=4, code=ReasonCode.BOOK_EXHAUSTED))
     assert client.abtest("t").review.book.exhausted
 
 

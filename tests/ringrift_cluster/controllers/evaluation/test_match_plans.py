@@ -17,7 +17,7 @@ from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.progress import compute_plan_state, get_plan_results
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS, UNPLAYABLE_TESTS
-from statemachine.types import Format, MatchResult
+from statemachine.types import Format, MatchResult, ReasonCode
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -234,7 +234,7 @@ def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() 
     planned = [spec.work for spec in waiting(cluster)]
     cluster.apply_steps(add_work("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
     commands = advance_match_plans(cluster.state)
-    assert [(type(command), command.work) for command in commands] == [(CancelWork, work) for work in planned]
+    assert [(command.work, command.code) for command in commands] == [(work, ReasonCode.TEST_ENDED) for work in planned]
     assert ["cancelled" in command.reason for command in commands] == [True, True]
 
 

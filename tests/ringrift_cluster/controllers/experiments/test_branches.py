@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import get_evaluation_settings_change_time_ms
 from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
-from ringrift_cluster.controllers.work_items import choose_next_item_name
+from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine import queries
 from statemachine.accounting import spending
@@ -142,11 +142,11 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
     cluster.apply_steps(*(add_work(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
-    assert [choose_next_item_name(cluster.state, key) for key in keys] == [None, None]
+    assert [choose_next_item_name(cluster.state, ItemSeries(key)) for key in keys] == [None, None]
     cluster.apply_steps(populations.restart())
-    assert [choose_next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
+    assert [choose_next_item_name(cluster.state, ItemSeries(key)) for key in keys] == [f"{keys[0]}-1", None]
     cluster.apply_steps(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
-    assert choose_next_item_name(cluster.state, keys[1]) == f"{keys[1]}-1"
+    assert choose_next_item_name(cluster.state, ItemSeries(keys[1])) == f"{keys[1]}-1"
 
 
 def test_old_failures_are_ignored_after_a_restart_or_parent_change():

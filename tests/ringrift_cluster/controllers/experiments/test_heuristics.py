@@ -17,7 +17,8 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
 from statemachine.errors import Done
-from statemachine.experiments.heuristics import ab_test_name_for_weights, player_name_for_weights
+from statemachine.experiments.heuristics import player_name_for_weights
+from statemachine.generated_ids import build_weights_test_id
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet
@@ -75,7 +76,7 @@ class Tuning(fleet.Fleet):
 def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
-    while (test := tuning.state.plans.get(ab_test_name_for_weights(first))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(build_weights_test_id(first))) is None or test.status == "running":
         tuning.run_round()
     assert (test.spec.players, test.winner) == (
         (player_name_for_weights(first), "heuristic"),
@@ -103,7 +104,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
 def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")
-    while (test := tuning.state.plans.get(ab_test_name_for_weights(found))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(build_weights_test_id(found))) is None or test.status == "running":
         tuning.run_round()
     assert test.winner != player_name_for_weights(found)
     assert tuning.weights_of_selfplay() == set()

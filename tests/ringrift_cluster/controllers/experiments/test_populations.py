@@ -17,6 +17,7 @@ from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBr
 from statemachine.commands.plans import EndPlan
 from statemachine.commands.populations import ROUNDS, EndRound
 from statemachine.evaluation.progress import get_plan_results
+from statemachine.generated_ids import build_population_round_id
 from statemachine.schema.branches import BranchStatus
 from statemachine.tallies import total_games
 from tests.statemachine.experiments import test_populations as rules
@@ -62,7 +63,9 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
     for one in fleet.population.rounds:
         played = [
             total_games(row.tally)
-            for row in get_plan_results(fleet.state, fleet.population.round_plan_name(one.number)).values()
+            for row in get_plan_results(
+                fleet.state, build_population_round_id(fleet.population.spec.population, one.number)
+            ).values()
         ]
         assert 2 * sum(played) <= 4 * count_round_games_per_member(4)
     fleet.apply_command(TakeOverBranch(strongest, "it is the strongest"))

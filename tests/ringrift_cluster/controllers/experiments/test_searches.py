@@ -27,7 +27,8 @@ from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartSearch, TellCandidate
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
-from statemachine.experiments.searches import FAILED, build_evaluation_item_name
+from statemachine.experiments.searches import FAILED
+from statemachine.generated_ids import build_search_item_id
 from statemachine.schema.jobs import Job
 from statemachine.schema.searches import Search
 from statemachine.types import Dimension
@@ -175,7 +176,7 @@ def test_a_generation_moves_on_without_its_slowest_candidates():
     search = Searching(sphere, population=6, spare=2, generations=2)
     while not search.search.values:
         search.run_round()
-    slow = [build_evaluation_item_name("s", 1, number) for number in (0, 5)]
+    slow = [build_search_item_id("s", 1, number) for number in (0, 5)]
     while search.search.generation == 1:
         search.run_policies()
         for job in search.list_live_jobs():

@@ -10,17 +10,19 @@ from ringrift_cluster.controllers.training.train import compute_scheduled_traini
 from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from statemachine.alarms.current import active_alarms
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
-from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import Stage, Step, Training
-from statemachine.types import Evidence
+from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -37,7 +39,9 @@ from tests.support.state_machine import (
     games_file,
     given,
     join_node,
+    model_file,
     participant,
+    run_work,
     start_job,
     train_candidate,
 )
@@ -63,6 +67,20 @@ def played(*shards: tuple[str, str], level: int = SUPPORTED_FEATURE_LEVEL) -> St
     return cluster
 
 
+def train_for_pipeline(cluster: StateMachineCluster, name: str, node: str = "a") -> None:
+    """Add a candidate that was trained from `m`, and enough games for training to continue before its verdict."""
+    config = cluster.state.configs()[CONFIG]
+    training = replace(config.training, max_candidates=9)
+    item = add_work(f"train-{name}", "training", inputs=(Input("init", digest_of("m")),))
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", replace(config, training=training)),
+        add_item_origin(cluster.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)),
+        assign_work(item.work, node),
+        complete_job(item.work, counts={}, outputs=(model_file(name),)),
+        AddGames(digest_of(f"games after {name}"), 9, CONFIG, "a", 2 * GAMES),
+    )
+
+
 def wanted(cluster: StateMachineCluster) -> AddWork:
     (command,) = queue_training(cluster.state)
     assert isinstance(command, AddWork)
@@ -82,15 +100,29 @@ def test_older_games_take_the_place_of_those_that_are_lost() -> None:
     assert files == [digest_of(f"g{n}") for n in range(9)], "the window is as full as it can be"
 
 
-def test_training_resumes_from_the_newest_available_model() -> None:
+def test_training_resumes_from_the_newest_available_model_of_its_line() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
-    cluster.apply_steps(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
+    train_for_pipeline(cluster, "later", node="b")
     assert inputs(wanted(cluster))[1] == digest_of("later")
     cluster.advance_time(200_000, beating=("a",))
     assert inputs(wanted(cluster))[1] == digest_of("m")
     cluster.apply_steps(DropHolder(digest_of("m"), "a"))
     assert queue_training(cluster.state) == []
+
+
+def test_training_waits_for_an_imported_champion_instead_of_returning_to_the_replaced_line() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
+    assert inputs(wanted(cluster))[1] == digest_of("later")
+    explanation_when_due = explain_idle_stage(cluster.state, CONFIG, config, "training")
+    cluster.advance_time(200_000, beating=("a",))
+    assert queue_training(cluster.state) == []
+    assert explain_idle_stage(cluster.state, CONFIG, config, "training") != explanation_when_due
+    assert "unserved_champion" in {alarm.kind for alarm in active_alarms(cluster.state)}
+    cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("later"), "its file is lost"))
+    assert inputs(wanted(cluster))[1] == digest_of("m")
 
 
 def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
@@ -110,17 +142,13 @@ def test_where_games_come_before_the_first_model_training_waits_for_it() -> None
 
 def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_not_from_a_weaker_one() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    config = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(
-        change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
-    )
     for name in ("better", "worse", "unfit"):
-        cluster.apply_steps(RegisterArtifact(digest_of(name), 1_000, "model", CONFIG, "a"))
+        train_for_pipeline(cluster, name)
 
     def met(name: str, wins: int, losses: int) -> None:
-        cluster.apply_steps(
-            RecordMatch(name, CONFIG, build_pair_result(participant(name), participant("m"), wins, losses))
-        )
+        result = build_pair_result(participant(name), participant("m"), wins, losses)
+        cluster.apply_steps(StartGauntlet(name, CONFIG, digest_of(name), participant("m")))
+        cluster.apply_steps(*run_work(add_work(f"{name}-0", "evaluation", gauntlet=name), counts={}, match=result))
 
     cluster.apply_steps(RefuseModel(CONFIG, digest_of("unfit"), "it cannot play"))
     assert inputs(wanted(cluster))[1] == digest_of("worse"), "it has not played"
@@ -131,17 +159,13 @@ def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("worse"), digest_of("m"), promoted))
     assert inputs(wanted(cluster))[1] == digest_of("worse")
     cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("worse"), "it was weaker after all"))
-    assert inputs(wanted(cluster))[1] == digest_of("better")
+    assert inputs(wanted(cluster))[1] == digest_of("m"), "the operator's promotion has abandoned the other models"
 
 
 def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> None:
     """The file may not be a valid model, and it is not yet known whether the program is at fault."""
     cluster = played(("g0", "a"), ("g1", "a"))
-    config = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(
-        change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
-    )
-    cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
+    train_for_pipeline(cluster, "later")
     match = f"validation-{CONFIG}-{digest_of('later')[:16]}"
     cluster.apply_steps(add_work(match, "evaluation", max_attempts=1), assign_work(match, "a"), start_job(match))
     assert inputs(wanted(cluster))[1] == digest_of("later")
@@ -343,4 +367,4 @@ def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
     assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
     assert queue_training(cluster.state) == []
     cluster.apply_steps(DropHolder(digests[-files], "a"))
-    assert {type(command) for command in queue_training(cluster.state)} == {CancelWork}
+    assert {isinstance(command, CancelWork) for command in queue_training(cluster.state)} == {True}

@@ -18,12 +18,12 @@ from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
-from statemachine.commands.work import AddWork, CancelWork
+from statemachine.commands.work import AddWork, CancelWork2
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from statemachine.types import MatchResult, Tally
+from statemachine.types import MatchResult, ReasonCode, Tally
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 from tests.support.state_machine import digest_of
@@ -120,7 +120,8 @@ def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
         if isinstance(one, AddWork) and one.inputs[0].digest == NOISE
     )
     fleet.apply(match, DropHolder(NOISE, "node-0"))
-    assert CancelWork(match.work, LOST_INPUT_REASON) in advance_candidate_baseline_checks(fleet.state)
+    cancellation = CancelWork2(match.work, LOST_INPUT_REASON, code=ReasonCode.LOST_INPUT)
+    assert cancellation in advance_candidate_baseline_checks(fleet.state)
     for _ in range(5):
         fleet.run_round()
     assert fleet.state.work[match.work].status == "cancelled"

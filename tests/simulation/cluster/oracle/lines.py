@@ -46,7 +46,7 @@ class ChosenLines:
 
     def abandon_descendants(self, replaced: str, champion: str) -> None:
         """Remove the models that owe their weights to a replaced champion, unless they owe them to the new one too."""
-        kept_models = set(self._iter_ancestry(champion))
+        kept_models = {self.lines[0].first_model, *self._iter_ancestry(champion)}
         for model in self.lines[0].models - kept_models:
             ancestors = (ancestor for ancestor in self._iter_ancestry(model) if ancestor in (replaced, champion))
             if next(ancestors, "") == replaced:

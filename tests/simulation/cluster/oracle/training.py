@@ -128,7 +128,8 @@ class TrainingOracle:
         is_chosen = isinstance(command, RollbackModel) or command.evidence.kind == "operator"
         follows_champion = not self._trains_with_state(key)
         line = self._lines[key].find_line(model)
-        if line is None and (follows_champion or (model in self._imported_models and not is_rollback)):
+        is_import = model in self._imported_models or (is_chosen and not self._programs.weights[model].state)
+        if line is None and (follows_champion or (is_import and not is_rollback)):
             self._change_lines(key).start_line(model)
             return
         is_other_line = line is not None and line is not self._lines[key].current

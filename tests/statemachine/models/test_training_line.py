@@ -1,0 +1,355 @@
+"""Which events move the head of a config's training, for programs with and without state."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
+from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
+from statemachine.commands.gauntlets import ConcludeGauntlet
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import RefuseModel, ReproduceModel
+from statemachine.commands.origins import Purpose, RowOrigin
+from statemachine.commands.orphans import Origin, RegisterOrphan3
+from statemachine.commands.work import CancelWork
+from statemachine.models import training_line
+from statemachine.origins import build_pipeline_origin
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.models import ModelStatus
+from statemachine.types import Evidence, ReasonCode
+from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    assign_work,
+    build_pair_result,
+    digest_of,
+    fail_job,
+    model_file,
+    participant,
+)
+from tests.support.training_lines import BRANCH, BY_USER, LineCluster, digest_of_state, state_file
+
+BOTH_KINDS = pytest.mark.parametrize("keeps_state", [True, False])
+PROMOTE_BRANCH, ROLL_BACK_BRANCH = TakeOverBranch(BRANCH, "better"), TakeBackBranch(BRANCH, "worse")
+FROM_PIPELINE = build_pipeline_origin(Purpose.TRAINING)
+
+
+def step(cluster: LineCluster, name: str) -> tuple[str, str]:
+    return name, name if cluster.keeps_state else ""
+
+
+# Training results
+
+
+@BOTH_KINDS
+def test_each_job_of_the_pipeline_moves_the_head(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    assert cluster.head() == ("g0", "")
+    cluster.train("g1", "g2")
+    assert cluster.head() == step(cluster, "g2")
+
+
+def test_a_stopped_job_keeps_the_state_and_a_job_that_returns_its_model_keeps_the_model():
+    cluster = LineCluster()
+    cluster.train("g1")
+    cluster.remember("partial")
+    cluster.finish(cluster.queue_training(), model_file("partial"), stopped=True)
+    assert cluster.head() == ("partial", "g1")
+    cluster.remember("later")
+    cluster.finish(cluster.queue_training(), model_file("partial"), state_file("later"))
+    assert cluster.head() == ("partial", "later")
+
+
+@BOTH_KINDS
+def test_only_a_job_that_returns_a_known_model_is_reported_as_unchanged(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    first = cluster.queue_training()
+    cluster.finish_training(first, "g1")
+    second = cluster.queue_training()
+    cluster.finish_training(second, "g1")
+    assert not cluster.state.work[first].reason_code
+    assert cluster.state.work[second].reason_code is ReasonCode.UNCHANGED_MODEL
+    assert "g1" in cluster.state.work[second].reason
+    assert cluster.head() == step(cluster, "g1")
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("work", ["mine", f"training-{CONFIG}-g2-0"])
+def test_the_item_of_a_user_leaves_the_head_alone(keeps_state, work):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train("g1")
+    cluster.train_by_hand("manual", work)
+    assert (cluster.head(), cluster.status("manual")) == (step(cluster, "g1"), ModelStatus.CANDIDATE)
+    cluster.win_gate("manual")
+    assert cluster.head() == (("g1", "g1") if keeps_state else ("manual", ""))
+
+
+def test_a_reproduction_leaves_the_head_alone():
+    cluster = LineCluster()
+    cluster.train("g1", "g2")
+    cluster.request(ReproduceModel(digest_of("g1"), "again", seed=1, candidate=True))
+    cluster.finish_training("again", "repeated")
+    cluster.promote("repeated")
+    assert cluster.head() == ("g2", "g2")
+
+
+@BOTH_KINDS
+def test_an_old_item_that_is_retried_leaves_the_head_alone(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train("g1")
+    late = cluster.queue_training()
+    cluster.train("g2")
+    assert not training_line.starts_from_head(cluster.state, cluster.state.work[late])
+    cluster.finish_training(late, "late")
+    assert (cluster.head(), cluster.status("late")) == (step(cluster, "g2"), ModelStatus.REJECTED)
+
+
+def queue_training_with_export(cluster: LineCluster, export: str) -> str:
+    training = cluster.queue_training(params={NEXT_ITEM: export})
+    cluster.queue_for_pipeline(add_work(export, "export", params={TRAINING_ITEM: training}))
+    return training
+
+
+def test_the_state_joins_at_once_and_the_model_with_the_last_stage():
+    cluster = LineCluster()
+    cluster.remember("g1")
+    cluster.finish(queue_training_with_export(cluster, "export"), state_file("g1"))
+    assert cluster.head() == ("g0", "g1")
+    cluster.finish("export", model_file("g1"))
+    assert cluster.head() == ("g1", "g1")
+
+
+def test_a_late_export_keeps_the_place_of_its_state():
+    cluster = LineCluster()
+    cluster.remember("g1")
+    cluster.finish(queue_training_with_export(cluster, "export"), state_file("g1"))
+    cluster.train("g2")
+    cluster.finish("export", model_file("g1"))
+    assert (cluster.head(), cluster.status("g1")) == (("g2", "g2"), ModelStatus.CANDIDATE)
+    cluster.apply_steps(RemoveArtifacts("diverged", (digest_of_state("g2"),)))
+    assert cluster.head() == ("g1", "g1")
+
+
+@BOTH_KINDS
+def test_an_export_for_a_replaced_line_is_rejected(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    training = queue_training_with_export(cluster, "export")
+    cluster.finish(training, model_file("weights"), *([state_file("g1")] if keeps_state else []))
+    cluster.import_model("imported")
+    cluster.promote("imported")
+    cluster.finish("export", model_file("g1"))
+    assert (cluster.head(), cluster.status("g1")) == (("imported", ""), ModelStatus.REJECTED)
+
+
+def test_the_item_of_a_user_cannot_continue_a_training_item_of_the_pipeline():
+    cluster = LineCluster()
+    cluster.remember("g1")
+    training = cluster.queue_training(params={NEXT_ITEM: "export"})
+    cluster.finish(training, state_file("g1"))
+    cluster.request(add_work("export", "export", params={TRAINING_ITEM: training}))
+    cluster.finish("export", model_file("forged"))
+    assert cluster.head() == ("g0", "g1")
+    assert not cluster.state.models[digest_of("forged")].state
+
+
+# Verdicts
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize(("wins", "is_weaker"), [(24, True), (25, False)])
+def test_only_a_trainer_without_state_skips_a_model_that_is_behind_in_its_gating_match(keeps_state, wins, is_weaker):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train("g1")
+    cluster.play_gating_games("g1", wins, 50 - wins)
+    assert cluster.head() == (("g0", "") if is_weaker and not keeps_state else step(cluster, "g1"))
+
+
+def test_games_that_cannot_decide_a_promotion_leave_the_head_alone():
+    cluster = LineCluster(keeps_state=False)
+    cluster.train("g1")
+    cluster.apply_steps(RecordMatch("claimed", CONFIG, build_pair_result(participant("g1"), participant("g0"), 0, 50)))
+    cluster.play_gating_games("g1", 0, 5, floor_games=10, cap_games=10)
+    test = cluster.play_gating_games("g1", 0, 50, opponent=f"{digest_of('g0')}@gumbel-mcts:800")
+    cluster.apply_steps(ConcludeGauntlet(test, "rejected", Evidence("gauntlet", test, games=100, groups=50)))
+    assert (cluster.head(), cluster.status("g1")) == (("g1", ""), ModelStatus.CANDIDATE)
+
+
+def test_a_trainer_without_state_skips_models_that_may_be_unable_to_play():
+    cluster = LineCluster(keeps_state=False)
+    cluster.train("g1", "g2")
+    cluster.apply_steps(RefuseModel(CONFIG, digest_of("g2"), "it cannot play"))
+    assert cluster.head() == ("g1", "")
+    check = add_work(f"validation-{CONFIG}-{digest_of('g1')[:16]}", "evaluation", max_attempts=1)
+    cluster.queue_for_pipeline(check, Purpose.BASELINE_CHECK)
+    cluster.apply_steps(assign_work(check.work, "a"), fail_job(check.work))
+    assert cluster.head() == ("g0", "")
+    cluster.apply_steps(DropHolder(digest_of("g0"), "a"))
+    assert cluster.head() == ("g2", "")
+
+
+@BOTH_KINDS
+def test_a_rollback_within_the_line_abandons_only_descendants_without_state(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train("g1", "g2")
+    cluster.win_gate("g1")
+    cluster.win_gate("g2")
+    cluster.train("g3")
+    running = cluster.queue_training()
+    cluster.roll_back("g1")
+    cluster.finish_training(running, "g4")
+    assert cluster.head() == (("g4", "g4") if keeps_state else ("g1", ""))
+    cluster.win_gate("g3")
+    assert cluster.head() == (("g4", "g4") if keeps_state else ("g3", ""))
+
+
+def test_the_promotion_of_a_model_keeps_its_own_descendants():
+    cluster = LineCluster(keeps_state=False)
+    cluster.train("g1", "g2")
+    cluster.promote("g1")
+    assert (cluster.head(), cluster.status("g2")) == (("g2", ""), ModelStatus.CANDIDATE)
+
+
+# Imports and branches
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("promote", [LineCluster.promote, LineCluster.win_gate])
+def test_an_import_moves_the_head_from_its_promotion_until_the_rollback(keeps_state, promote):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.import_model("imported")
+    assert cluster.head() == ("g0", "")
+    cluster.train("g1")
+    promote(cluster, "imported")
+    assert (cluster.head(), cluster.status("g1")) == (("imported", ""), ModelStatus.REJECTED)
+    cluster.train("g2")
+    cluster.roll_back("g0")
+    assert (cluster.head(), cluster.status("g2")) == (step(cluster, "g1"), ModelStatus.REJECTED)
+    cluster.roll_back("imported")
+    assert cluster.head() == step(cluster, "g2")
+
+
+@BOTH_KINDS
+def test_a_job_that_runs_during_a_branch_promotion_does_not_bring_the_old_line_back(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train_branch_champion("b1")
+    running = cluster.queue_training()
+    cluster.apply_steps(PROMOTE_BRANCH)
+    cluster.finish_training(running, "g1")
+    assert (cluster.head(), cluster.status("g1")) == (step(cluster, "b1"), ModelStatus.REJECTED)
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("since_promotion", ["nothing", "a stopped job", "a finished job", "a promotion"])
+def test_a_branch_rollback_returns_to_the_head_from_before_the_promotion(keeps_state, since_promotion):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train_branch_champion("b1")
+    cluster.train("b2", config=BRANCH)
+    cluster.train("g1", "g2")
+    cluster.apply_steps(PROMOTE_BRANCH)
+    if since_promotion == "a stopped job":
+        cluster.finish(cluster.queue_training(), model_file("partial"), stopped=True)
+    elif since_promotion != "nothing":
+        cluster.train("g3")
+    if since_promotion == "a promotion":
+        cluster.win_gate("g3")
+    cluster.apply_steps(ROLL_BACK_BRANCH)
+    # A champion that was promoted in the meantime stays, and a trainer without state follows the champion.
+    follows_champion = since_promotion == "a promotion" and not keeps_state
+    assert cluster.head() == step(cluster, "g3" if follows_champion else "g2")
+    assert cluster.head(BRANCH) == step(cluster, "b2")
+
+
+def test_branch_promotions_can_be_undone_in_any_order():
+    cluster, other = LineCluster(), f"{CONFIG}.other"
+    cluster.train_branch_champion("b1")
+    cluster.train_branch_champion("c1", other)
+    cluster.train("g1")
+    cluster.apply_steps(PROMOTE_BRANCH, TakeOverBranch(other, "better"), ROLL_BACK_BRANCH)
+    assert cluster.head() == ("c1", "c1")
+    cluster.apply_steps(TakeBackBranch(other, "worse"))
+    assert cluster.head() == ("g1", "g1")
+
+
+def test_a_rollback_does_not_return_to_a_line_whose_states_were_removed():
+    cluster = LineCluster()
+    cluster.train_branch_champion("b1")
+    cluster.train("g1")
+    cluster.apply_steps(PROMOTE_BRANCH, RemoveArtifacts("too large", (digest_of_state("g1"),)), ROLL_BACK_BRANCH)
+    assert cluster.head() == ("b1", "b1")
+
+
+def test_a_branch_falls_back_to_the_state_of_its_parent_if_that_of_the_champion_is_gone():
+    cluster = LineCluster()
+    cluster.train("g1", "g2")
+    cluster.win_gate("g1")
+    cluster.start_branch()
+    assert cluster.head(BRANCH) == ("g1", "g1")
+    cluster.apply_steps(RemoveArtifacts("expired", (digest_of_state("g1"),)))
+    assert cluster.head(BRANCH) == ("g1", "g2")
+
+
+def test_only_the_newest_lines_and_steps_are_stored(monkeypatch):
+    monkeypatch.setattr(training_line, "MAX_STEPS", 4)
+    cluster = LineCluster(keeps_state=False)
+    for number in range(training_line.MAX_LINES + 1):
+        cluster.import_model(f"imported {number}")
+        cluster.promote(f"imported {number}")
+    cluster.train("g1", "g2", "g3", "g4", "g5")
+    lines = cluster.state.training_lines[CONFIG].lines
+    assert len(lines) == training_line.MAX_LINES
+    assert [entry.model for entry in lines[0]] == [digest_of(name) for name in ("g5", "g4", "g3", "imported 8")]
+
+
+# Lost and recovered files
+
+
+def test_the_head_falls_back_while_its_state_has_no_copy():
+    cluster = LineCluster()
+    cluster.train("g1", "g2")
+    running = cluster.queue_training()
+    cluster.apply_steps(DropHolder(digest_of_state("g2"), "a"))
+    assert cluster.head() == ("g1", "g1")
+    assert training_line.starts_from_head(cluster.state, cluster.state.work[running])
+    cluster.apply_steps(CancelWork(running))
+    fallback = cluster.queue_training()
+    cluster.apply_steps(AddHolder(digest_of_state("g2"), "a"))
+    assert cluster.head() == ("g2", "g2")
+    assert not training_line.starts_from_head(cluster.state, cluster.state.work[fallback])
+
+
+def test_a_state_whose_model_is_lost_continues_with_the_newest_remaining_model():
+    cluster = LineCluster()
+    cluster.train("g1", "g2")
+    cluster.apply_steps(DropHolder(digest_of("g2"), "a"))
+    assert cluster.head() == ("g1", "g2")
+    cluster.apply_steps(DropHolder(digest_of("g1"), "a"), DropHolder(digest_of("g0"), "a"))
+    assert cluster.head() is None
+
+
+def recover(cluster: LineCluster, name: str, seq: int, origin: RowOrigin = FROM_PIPELINE) -> None:
+    """Register a model and its state, which the previous cluster created at the sequence number `seq`."""
+    model, state = cluster.remember(name), digest_of_state(name)
+    files = ((model, "model", Origin(seq + 1, "job.1", state)), (state, TRAINING_STATE, Origin(seq, "job.1")))
+    for digest, kind, position in files:
+        cluster.apply_steps(RegisterOrphan3(digest, 10, kind, ("a",), CONFIG, origin=position, row_origin=origin))
+
+
+@BOTH_KINDS
+def test_the_newest_recovered_step_of_the_pipeline_becomes_the_head(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train("g1")
+    recover(cluster, "g3", seq=3_000)
+    recover(cluster, "manual", seq=4_000, origin=BY_USER)
+    recover(cluster, "g2", seq=2_000)
+    assert cluster.head() == step(cluster, "g3")
+    assert cluster.state.artifacts[digest_of("manual")].origin == BY_USER
+
+
+def test_a_recovered_step_does_not_undo_a_later_promotion():
+    cluster = LineCluster()
+    earlier_seq = cluster.state.cluster.seq
+    cluster.import_model("imported")
+    cluster.promote("imported")
+    recover(cluster, "g1", seq=earlier_seq)
+    assert cluster.head() == ("imported", "")
