@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.origins import is_item_of_search
 from statemachine.schema.artifacts import HEURISTIC, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
@@ -159,7 +160,8 @@ def _detach_files(txn: Txn, files: Iterable[Artifact]) -> None:
     for file in sorted(files, key=attrgetter("digest")):
         # The indexes do not allow the config of an existing row to change.
         txn.artifacts.delete(file.digest)
-        txn.artifacts.put(file.digest, replace(file, config="", job="", fence=0, parent=""))
+        origin = file.origin and RowOrigin(file.origin.creator, Purpose.IMPORT)
+        txn.artifacts.put(file.digest, replace(file, config="", job="", fence=0, parent="", origin=origin))
 
 
 def _delete_items(txn: Txn, names: Iterable[str]) -> None:

@@ -14,6 +14,7 @@ from statemachine.commands.deletions import DeleteResource, PurgeConfig
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import KeepModel, PromoteModel
+from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates
 from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.populations import StartPopulation
@@ -24,6 +25,7 @@ from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Code
 from statemachine.models.training_states import explain_if_newer_states_may_exist
 from statemachine.nodes.rental_use import time_since_useful_job_ms
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Rental, Rented, Retention
 from statemachine.settings.projects import ProjectVersion
@@ -282,6 +284,14 @@ def test_a_file_that_is_referenced_elsewhere_is_kept(cluster, steps):
     ]
     assert expire_artifacts(cluster.state) == []
     check_indexes(cluster.state)
+
+
+def test_a_kept_output_of_the_pipeline_becomes_an_upload(cluster):
+    origin = build_pipeline_origin(Purpose.TRAINING, group=f"training-{CONFIG}-g9-0")
+    training = add_item_origin(cluster.state.cluster, add_work(origin.group, "training"), origin)
+    cluster.apply_steps(*produce_models(training, "kept"))
+    cluster.apply_steps(add_work("reader", "report", "", inputs=(Input("model", digest_of("kept")),)), DELETE)
+    assert cluster.state.artifacts[digest_of("kept")].origin == RowOrigin(Creator.PIPELINE, Purpose.IMPORT)
 
 
 def test_the_training_state_of_another_config_is_kept_after_its_job_has_expired(cluster):

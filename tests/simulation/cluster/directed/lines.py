@@ -27,7 +27,7 @@ def promote_branch_during_training(run: DirectedRun) -> None:
     """The parent trains without state, and does not wait for its gating matches."""
     run.start_cluster(gpu_nodes=3)
     config = build_game_config(nodes=1, promote="test", has_stages=False, keeps_state=False)
-    training = replace(config.training, max_candidates=2, games_between=100)
+    training = replace(config.training, max_candidates=2, games_between=1)
     run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, training=training)))
     run.progress.expect_models(SOLO_CONFIG)
     _train_branch_from_scratch(run)

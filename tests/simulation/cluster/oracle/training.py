@@ -16,6 +16,7 @@ from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.work import AddWork
 from statemachine.models.training_line import get_training_lines
+from statemachine.origins import is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
@@ -52,6 +53,8 @@ class TrainingOracle:
         self._evaluated_models: set[str] = set()
         #: The start of each training job, by fencing token.
         self._starts: dict[int, Start] = {}
+        #: The line that was current when the training of each model started.
+        self._lines_at_start: dict[str, Line | None] = {}
         #: The model that each branch promotion has moved to the parent.
         self._promoted_models: dict[str, str] = {}
         #: The newest model that belongs to each state.
@@ -126,6 +129,8 @@ class TrainingOracle:
             return
         is_rollback = isinstance(command, RollbackModel)
         is_chosen = isinstance(command, RollbackModel) or command.evidence.kind == "operator"
+        if not is_chosen:
+            self._check_promotion_by_pipeline(command)
         follows_champion = not self._trains_with_state(key)
         line = self._lines[key].find_line(model)
         is_import = model in self._imported_models or (is_chosen and not self._programs.weights[model].state)
@@ -139,6 +144,16 @@ class TrainingOracle:
             self._change_lines(key).resume_line(line)
         if is_chosen and not self._trains_with_state(key):
             self._change_lines(key).abandon_descendants(replaced, model)
+
+    def _check_promotion_by_pipeline(self, promotion: PromoteModel) -> None:
+        """Only a match that a user has asked for may bring back a line that the operator has left."""
+        test = self._world.state.gauntlets.get(promotion.evidence.gauntlet)
+        is_requested = test is not None and not is_pipeline_test(test)
+        if not is_requested and self._lines_at_start.get(promotion.model) not in (
+            None,
+            self._lines[promotion.config].current,
+        ):
+            self._report(f"{promotion.model[:12]} was promoted, although {promotion.config} has left its line")
 
     def _can_resume(self, line: Line) -> bool:
         """Return False if an operator has removed all states of a line. The `files` rule protects them otherwise."""
@@ -190,6 +205,7 @@ class TrainingOracle:
         """Give up the lines that have changed since the backup, which is the limit "A restore forgets decisions"."""
         state, first_new_index = self._world.state, self._world.cluster.machine.index
         self._promoted_models = {key: row.taken_over.champion for key, row in state.branches.items() if row.taken_over}
+        self._lines_at_start.clear()
         for key, index in self._changed_at_index.items():
             if index >= first_new_index:
                 self._unplaced_states.update(digest for line in self._lines[key].lines for digest in line.states)
@@ -251,6 +267,7 @@ class TrainingOracle:
             self._adopt_stored_lines(key)
             return
         start = self._starts.get(state.jobs[training.job].fence, Start(None, ""))
+        self._lines_at_start |= dict.fromkeys(models, start.line)
         if training is item and self.exists(start.skipped_state):
             counts, input_state = self._programs.training_counts, find_input(item, "state")
             self._report(
