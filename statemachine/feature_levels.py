@@ -282,3 +282,5 @@ ORIGINS = 6
 REASON_CODES = 6
 #: Each config's line of training is stored, and only explicit events move its head. See `models/training_line.py`.
 TRAINING_LINES = 6
+#: A gating match cannot have the ID of a match plan, which would receive all of its games.
+DISTINCT_TEST_IDS = 6

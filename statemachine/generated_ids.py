@@ -24,11 +24,9 @@ _RANDOM_ID = re.compile(r"((?:[a-z]+-)?[0-9a-f]{8})[0-9a-f]{24}")
 
 def skip_taken_id(generated_id: str, *tables: Mapping[str, Work | Gauntlet | Plan]) -> str:
     """Return a generated ID, with a suffix if a request has created a row of that name in one of the tables."""
-    name = generated_id
-    for number in count(1):
-        if not any(name in rows and was_created_by_request(rows[name]) for rows in tables):
-            break
-        name = f"{generated_id}_{number}"
+    name, suffixes = generated_id, count(1)
+    while any(name in rows and was_created_by_request(rows[name]) for rows in tables):
+        name = f"{generated_id}_{next(suffixes)}"
     return name
 
 

@@ -20,7 +20,13 @@ from statemachine.commands.origins import Creator
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
-from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING, UNPLAYABLE_TESTS
+from statemachine.feature_levels import (
+    DISTINCT_TEST_IDS,
+    EXACT_LLR,
+    MATCH_CORRECTIONS,
+    REPEATABLE_GATING,
+    UNPLAYABLE_TESTS,
+)
 from statemachine.generated_ids import build_regression_check_id, skip_taken_id
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
@@ -51,6 +57,10 @@ def start_gauntlet(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
         if existing.spec == cmd:
             return {"gauntlet": cmd.gauntlet, "status": existing.status, "repeat": True}
         raise Refused(Code.CONFLICT, f"gauntlet {cmd.gauntlet!r} already exists with different parameters")
+    if cmd.gauntlet in txn.plans.rows and txn.cluster.supports(DISTINCT_TEST_IDS):
+        raise Refused(
+            Code.CONFLICT, f"{cmd.gauntlet!r} is already the ID of a tournament or A/B test; choose another ID"
+        )
     model = txn.models.require(cmd.candidate)
     if model.config != cmd.config:
         raise Refused(Code.INVALID, f"model {cmd.candidate[:12]} belongs to config {model.config}, not {cmd.config}")

@@ -36,7 +36,7 @@ from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.champions import ROLLBACK_CAUSES, PeriodCause
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.schema.training_lines import Line, LineStep, TrainingLines
+from statemachine.schema.training_lines import Line, LineStep, RestoredLine, TrainingLines
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.tallies import sum_tallies, wins_draws_losses
@@ -336,6 +336,7 @@ def undo_branch_promotion(txn: Txn, key: str, promoted: str) -> None:
     promoted_line = next((line for line in lines if line[-1].model == promoted), None)
     other_lines = [line for line in lines if line is not promoted_line]
     if promoted_line is None:
+        # The promotion is from before feature level 6, or its line has been dropped.
         _store_lines(txn, key, earlier_lines.remove_promoted_model(state, lines, promoted))
     elif promoted_line is not lines[0]:
         _store_lines(txn, key, other_lines)
@@ -347,13 +348,18 @@ def undo_branch_promotion(txn: Txn, key: str, promoted: str) -> None:
 # Recovery after a restore
 
 
+def record_restore(txn: Txn) -> None:
+    """Remember each config's current line. Sequence numbers cannot order a later change and a recovered file."""
+    for key in sorted(txn.training_lines.rows):
+        row = txn.training_lines.require(key)
+        first_step = row.lines[0][-1]
+        txn.training_lines.change(key, restored=RestoredLine(first_step.model, max(row.changed_seq, first_step.seq)))
+
+
 def record_recovered_state(txn: Txn, file: Artifact) -> None:
     """Give a training state of another cluster its place in the line, if the pipeline has produced it."""
     if txn.cluster.supports(TRAINING_LINES) and get_artifact_origin(file).purpose is Purpose.TRAINING:
-        line = next(iter(_get_stored_lines(txn.state, file.config)), ())
-        # Until now, the models of this state had the position of their own sequence numbers.
-        line = tuple(replace(step, seq=file.seq) if step.state == file.digest else step for step in line)
-        _insert_recovered_step(txn, file.config, line, LineStep(file.parent, file.digest, file.seq))
+        _insert_recovered_step(txn, file.config, LineStep(file.parent, file.digest, file.seq))
 
 
 def record_recovered_model(txn: Txn, model: Model, *, was_champion: bool) -> None:
@@ -363,24 +369,44 @@ def record_recovered_model(txn: Txn, model: Model, *, was_champion: bool) -> Non
     origin = get_artifact_origin(txn.artifacts.require(model.digest))
     state_digest = get_training_state_digest(txn.state, model)
     is_from_pipeline = origin.creator is Creator.UNKNOWN or origin.purpose in (Purpose.INITIAL, Purpose.TRAINING)
-    if is_from_pipeline or (was_champion and not state_digest):
-        line = next(iter(_get_stored_lines(txn.state, model.config)), ())
-        seq = next((step.seq for step in line if state_digest and step.state == state_digest), model.seq)
-        _insert_recovered_step(txn, model.config, line, LineStep(model.digest, state_digest, seq))
+    if not is_from_pipeline and (state_digest or not was_champion):
+        return
+    steps = (step for line in _get_stored_lines(txn.state, model.config) for step in line)
+    seq = next((step.seq for step in steps if state_digest and step.state == state_digest), model.seq)
+    is_in_current_line = _insert_recovered_step(txn, model.config, LineStep(model.digest, state_digest, seq))
+    if not is_in_current_line and not was_champion:
+        reject_candidate(txn, model.digest, OFF_LINE)
 
 
-def _insert_recovered_step(txn: Txn, key: str, line: Line, step: LineStep) -> None:
-    """Order the step by the time at which it was trained, which must not depend on the order in which nodes return."""
-    row = txn.training_lines.get(key) or TrainingLines(key, ())
-    if step.seq < row.changed_seq:
-        return  # The step belongs to a line that the config has left.
+def _insert_recovered_step(txn: Txn, key: str, step: LineStep) -> bool:
+    """Add a step to the line in which it was trained, if that line still exists. Return whether it is the current one.
 
-    def get_position(step: LineStep) -> tuple[int, int]:
-        model = txn.models.get(step.model)
-        return step.seq, model.seq if model is not None else 0
+    Steps are ordered by the time of their training, which must not depend on the order in which nodes return.
+    """
+    row = txn.training_lines.get(key) or TrainingLines(key, ((),))
+    lines = list(row.lines)
+    position, since_seq, first_steps = 0, row.changed_seq, lines[0][:0]
+    if row.restored is not None:
+        first_models = [line[-1].model for line in lines]
+        if row.restored.first_model not in first_models:
+            return False
+        position, since_seq = first_models.index(row.restored.first_model), row.restored.since_seq
+        first_steps = lines[position][-1:]
+    if step.seq < since_seq:
+        return False
 
-    steps = sorted(dict.fromkeys((*line, step)), key=get_position, reverse=True)
-    _store_lines(txn, key, (tuple(steps), *row.lines[1:]))
+    def get_order(other: LineStep) -> tuple[int, int]:
+        model = txn.models.get(other.model)
+        return other.seq, model.seq if model is not None else 0
+
+    # The models of a state have the position of that state, even if they were recovered before it.
+    later_steps = (other for other in (*lines[position], step) if other not in first_steps)
+    steps = (
+        replace(other, seq=step.seq) if step.state and other.state == step.state else other for other in later_steps
+    )
+    lines[position] = (*sorted(dict.fromkeys(steps), key=get_order, reverse=True), *first_steps)
+    _store_lines(txn, key, lines)
+    return position == 0
 
 
 # The row
@@ -397,11 +423,10 @@ def store_inferred_lines(txn: Txn) -> None:
 def _store_lines(txn: Txn, key: str, lines: Sequence[Line], *, changed_seq: int | None = None) -> None:
     if not lines:
         return
-    if changed_seq is None:
-        row = txn.training_lines.get(key)
-        changed_seq = row.changed_seq if row is not None else 0
+    row = txn.training_lines.get(key) or TrainingLines(key, ())
     pruned_lines = tuple(_prune_line(txn.state, line) for line in lines[:MAX_LINES])
-    txn.training_lines.put(key, TrainingLines(key, pruned_lines, changed_seq))
+    changed_seq = row.changed_seq if changed_seq is None else changed_seq
+    txn.training_lines.put(key, replace(row, lines=pruned_lines, changed_seq=changed_seq))
 
 
 def _prune_line(state: State, line: Line) -> Line:

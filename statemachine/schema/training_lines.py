@@ -19,6 +19,14 @@ class LineStep(Struct, frozen=True, gc=False):
 Line = tuple[LineStep, ...]
 
 
+class RestoredLine(Struct, frozen=True, gc=False):
+    """The line that was current in a restored backup. The files that are recovered afterwards continue that line."""
+
+    first_model: str
+    #: The sequence number from which the line was current.
+    since_seq: int
+
+
 class TrainingLines(Struct, frozen=True, gc=False):
     """The lines of training of one config or branch."""
 
@@ -27,3 +35,5 @@ class TrainingLines(Struct, frozen=True, gc=False):
     lines: tuple[Line, ...]
     #: The sequence number at which the config changed to its current line, or 0 if that is its first line.
     changed_seq: int = 0
+    #: None if the cluster has not been restored since the config got its first line.
+    restored: RestoredLine | None = None

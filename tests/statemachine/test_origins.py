@@ -16,6 +16,7 @@ from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.work import AddWork, AddWork4, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.feature_levels import ORIGINS, REASON_CODES, SUPPORTED_FEATURE_LEVEL
+from statemachine.models.registry import may_skip_gating_match
 from statemachine.schema.artifacts import RECOVERED
 from statemachine.schema.peers import OWNER_HOURS_PREFIX, PREEMPTED, STOPPING
 from statemachine.types import Beat, Evidence, Format, NotReadyCode, Output, ReasonCode, Take
@@ -214,3 +215,22 @@ def test_the_code_of_a_node_lasts_until_its_facts_change(text, code):
     assert report("any words", code) is code
     cluster.apply_steps(join_node("a", not_ready="the disk is full"))
     assert reasons.get_not_ready_code(cluster.state.peers["a"]) is NotReadyCode.OTHER
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_gating_match_and_a_plan_cannot_share_an_id(order):
+    cluster = LineCluster()
+    cluster.train("g1")
+    gating_match = StartGauntlet("test", CONFIG, digest_of("g1"), "random")
+    plan = StartPlan("test", CONFIG, Format.FIXED, ("random", "heuristic"), 2)
+    first, second = (gating_match, plan)[::order]
+    cluster.request(first)
+    cluster.assert_refused(second, Code.CONFLICT, "test")
+
+
+@pytest.mark.parametrize(("origin", "may_skip"), [(BY_USER, False), (BY_ADMIN, True)])
+def test_the_model_of_a_submit_token_must_play_a_gating_match(origin, may_skip):
+    cluster = LineCluster()
+    cluster.request(add_work("mine", "training"), origin)
+    cluster.finish_training("mine", "manual")
+    assert may_skip_gating_match(cluster.state, digest_of("manual")) == may_skip

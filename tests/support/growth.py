@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
 from ringrift_cluster.controllers.experiments.growth import find_running_attempt
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.branches import Branch
 from statemachine.settings.game_configs import GameConfig, Gate, Network, Selfplay, Stage, Training
 from tests.support.fleet import Fleet
@@ -46,8 +47,10 @@ def build_growing_config(network: Network | None = NETWORK) -> GameConfig:
 class GrowingFleet(Fleet):
     """The candidates of the config score `gating_score`, and a larger network scores `equal_time_score`."""
 
-    def __init__(self, network: Network | None = NETWORK, *, slots: int = 2, peers: int = 1) -> None:
-        super().__init__(peers=peers, slots=slots, score=self._score_match, profile=None)
+    def __init__(
+        self, network: Network | None = NETWORK, *, slots: int = 2, peers: int = 1, level: int = SUPPORTED_FEATURE_LEVEL
+    ) -> None:
+        super().__init__(peers=peers, slots=slots, score=self._score_match, level=level, profile=None)
         self.gating_score, self.equal_time_score = LOSES, WINS
         self.config = build_growing_config(network)
         templates = builtin_job_templates(nice=0).items()

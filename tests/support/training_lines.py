@@ -14,6 +14,7 @@ from statemachine.models.training_line import find_head
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.types import Evidence, Input, Output
+from tests.statemachine.test_recovery import FIRST
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -124,6 +125,10 @@ class LineCluster(StateMachineCluster):
         evidence = Evidence("gauntlet", test, games=100, groups=50, llr_milli=9, upper_milli=3)
         self.apply_steps(ConcludeGauntlet(test, "accepted", evidence))
         self.apply_steps(PromoteModel(CONFIG, digest_of(name), self.state.index.champions[CONFIG], evidence))
+
+    def restore_backup(self) -> None:
+        self.machine.begin_new_cluster("n" * 24, FIRST, "a test")
+        self.elect_new_leader()
 
     def start_branch(self, branch: str = BRANCH, *, anew: bool = False) -> None:
         self.apply_steps(StartBranches((BranchSpec(branch, CONFIG, branch.rpartition(".")[2], anew=anew),)))

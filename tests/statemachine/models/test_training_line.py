@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
-from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
+from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import RefuseModel, ReproduceModel
@@ -353,3 +354,55 @@ def test_a_recovered_step_does_not_undo_a_later_promotion():
     cluster.promote("imported")
     recover(cluster, "g1", seq=earlier_seq)
     assert cluster.head() == ("imported", "")
+
+
+@BOTH_KINDS
+def test_a_recovered_step_does_not_undo_a_rollback_since_the_restore(keeps_state):
+    cluster = LineCluster(keeps_state=keeps_state)
+    cluster.train_branch_champion("b1")
+    cluster.train("g1")
+    cluster.apply_steps(PROMOTE_BRANCH)
+    cluster.restore_backup()
+    cluster.apply_steps(ROLL_BACK_BRANCH)
+    recover(cluster, "b2", seq=2_000)
+    assert (cluster.head(), cluster.status("b2")) == (step(cluster, "g1"), ModelStatus.REJECTED)
+
+
+def test_a_recovered_step_joins_the_line_of_the_backup_while_another_line_is_current():
+    cluster = LineCluster()
+    cluster.train("g1")
+    cluster.restore_backup()
+    cluster.import_model("imported")
+    cluster.promote("imported")
+    recover(cluster, "g2", seq=2_000)
+    assert cluster.head() == ("imported", "")
+    cluster.roll_back("g0")
+    assert cluster.head() == ("g2", "g2")
+
+
+def test_a_model_that_is_its_own_ancestor_can_be_promoted():
+    cluster = LineCluster(keeps_state=False)
+    for seq, (name, parent) in enumerate((("x", "y"), ("y", "x")), start=2_000):
+        registration = RegisterOrphan3(cluster.remember(name), 10, "model", ("a",), CONFIG, parent=digest_of(parent))
+        cluster.apply_steps(replace(registration, origin=Origin(seq), row_origin=FROM_PIPELINE))
+    cluster.promote("y")
+    assert cluster.head() == ("y", "")
+
+
+def test_a_stage_between_training_and_the_export_leaves_the_head_alone():
+    cluster = LineCluster()
+    cluster.remember("g1")
+    training = cluster.queue_training(params={NEXT_ITEM: "convert"})
+    convert = add_work("convert", "convert", params={TRAINING_ITEM: training, NEXT_ITEM: "export"})
+    cluster.queue_for_pipeline(convert)
+    cluster.finish(training, state_file("g1"))
+    cluster.finish(convert.work, model_file("weights"))
+    assert cluster.head() == ("g0", "g1")
+
+
+def test_a_branch_that_has_ended_keeps_its_head():
+    cluster = LineCluster(keeps_state=False)
+    cluster.start_branch()
+    cluster.train("b1", config=BRANCH)
+    cluster.apply_steps(EndBranch(BRANCH, "cancelled", "not needed"))
+    assert cluster.head(BRANCH) == ("b1", "")

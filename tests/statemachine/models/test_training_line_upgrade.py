@@ -4,13 +4,28 @@ from __future__ import annotations
 
 import pytest
 
+from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import ReproduceModel
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TRAINING_LINES
+from statemachine.models.training_line import find_head
 from statemachine.schema.models import ModelStatus
+from statemachine.types import Input
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
-from tests.support.state_machine import CONFIG, add_work, digest_of, model_file
+from tests.support.growth import KEY, GrowingFleet
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    claim_work,
+    define_game_config,
+    define_template,
+    digest_of,
+    given,
+    join_node,
+    model_file,
+)
 from tests.support.training_lines import BRANCH, LineCluster, state_file
 
 BOTH_KINDS = pytest.mark.parametrize("keeps_state", [True, False])
@@ -96,3 +111,23 @@ def test_a_branch_without_a_model_gets_no_line():
     cluster.apply_steps(EndBranch(f"{CONFIG}.ended", "cancelled", "not needed"))
     raise_level(cluster)
     assert cluster.state.training_lines.keys() == {CONFIG, f"{CONFIG}.ended"}
+
+
+def test_a_late_model_of_the_smaller_network_does_not_join_the_line_of_the_larger_one():
+    fleet = GrowingFleet(level=TRAINING_LINES - 1)
+    attempt = fleet.run_until_attempt_ends()
+    inputs = (Input("init", attempt.taken_over.before),)
+    item = add_work(f"training-{KEY}-g99-0", "training", KEY, template="", inputs=inputs)
+    fleet.apply(item, claim_work("claim", "trainer", work_types=("training",)))
+    job = fleet.state.jobs[f"{item.work}.1"]
+    fleet.apply(CompleteJob(job.job, job.fence, outputs=(model_file("late"),)))
+    assert fleet.state.models[digest_of("late")].parent == attempt.taken_over.before
+    fleet.apply(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert find_head(fleet.state, KEY).model == attempt.taken_over.champion
+
+
+def test_a_config_whose_only_model_is_an_untested_import_gets_no_line():
+    cluster = given(define_template(state=True), define_game_config(), join_node("a"), level=TRAINING_LINES - 1)
+    cluster.apply_steps(RegisterArtifact(digest_of("imported"), 10, "model", CONFIG, "a"))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert not cluster.state.training_lines
