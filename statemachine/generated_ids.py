@@ -40,6 +40,21 @@ def shorten_random_id(name: str) -> str:
     return match[1] if match else name
 
 
+# The unique names with which controllers allow one open item per config
+
+INITIAL, TRAINING, AFTER_TRAINING, RATING, WATCH = "initial", "training", "after-training", "rating", "watch"
+
+
+def build_unique_name(role: str, config: str) -> str:
+    return f"{role}/{config}"
+
+
+def is_unique_name_of_pipeline(name: str) -> bool:
+    """Return whether an open item with this unique name could keep a controller from queueing its own item."""
+    role, separator, _ = name.partition("/")
+    return bool(separator) and role in (INITIAL, TRAINING, AFTER_TRAINING, RATING, WATCH)
+
+
 # The training loop
 
 

@@ -25,12 +25,14 @@ from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.alarms.failing import find_selfplay_failures
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.feature_levels import EXACT_LLR
 from statemachine.models.training_line import find_head
 from statemachine.models.training_states import find_reason_training_must_wait
+from statemachine.origins import has_purpose
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -95,6 +97,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
             )
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := find_unfinished_training_item(state, key):
+        if not has_purpose(training, Purpose.TRAINING):
+            return f"waiting for {training.work}, which has the unique name {training.spec.unique}"
         return f"completed for {chains.find_originating_training_item(state, training).work}"
     if state_message := _explain_wait_for_training_state(state, key):
         return state_message

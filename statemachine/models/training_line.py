@@ -51,7 +51,7 @@ MAX_LINES = 8
 MAX_STEPS = 200
 #: The reason for rejecting a candidate that could otherwise bring back a line that its config has left.
 OFF_LINE = Evidence(
-    kind="line", note="training has since changed to another model, from which this one does not descend"
+    kind="line", note="not tested, because training has changed to a model from which this model does not descend"
 )
 
 
@@ -88,19 +88,16 @@ def find_newest_step_with_state(state: State, key: str) -> LineStep | None:
 
 
 def list_steps_with_state(state: State, key: str) -> list[LineStep]:
-    """Return the registered states from which a config's training may continue, best first, with their models.
+    """Return the registered states of a config's current line, newest first, with their models.
 
     A champion without state, such as an imported model, hides the states before it. They belong to other weights.
     """
     champion = state.index.champions.get(key)
     steps: dict[str, LineStep] = {}
-    for line in get_training_lines(state, key):
-        for step in line:
-            if step.state in state.artifacts:
-                steps.setdefault(step.state, step)
-            elif not step.state and step.model == champion:
-                return list(steps.values())
-        if not line[-1].state:
+    for step in next(iter(get_training_lines(state, key)), ()):
+        if step.state in state.artifacts:
+            steps.setdefault(step.state, step)
+        elif not step.state and step.model == champion:
             break
     return list(steps.values())
 
@@ -176,8 +173,9 @@ def _has_model(line: Line, digest: str) -> bool:
 
 
 def find_first_model_of_line(state: State, key: str, digest: str) -> str:
-    """Return the model that started the line to which a model belongs, or an empty string if no line has it."""
-    return next((line[-1].model for line in _get_stored_lines(state, key) if _has_model(line, digest)), "")
+    """Return the model that started the line to which a champion belongs, or an empty string if no line has it."""
+    line = _find_line_of_champion(state, key, digest)
+    return line[-1].model if line is not None else ""
 
 
 # Training results
@@ -248,20 +246,35 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
         return
     state, model = txn.state, txn.models.require(champion)
     lines = _get_stored_lines(state, key)
-    own_line = next((line for line in lines if _has_model(line, champion)), None)
-    is_import = _counts_as_import(state, model, cause)
-    follows_champion = not _trains_with_state(state, key)
+    own_line = _find_line_of_champion(state, key, champion)
+    follows_champion = not lines or not state.keeps_training_state(key)
     is_chosen = cause not in (PeriodCause.GATING, PeriodCause.UNGATED)
-    if cause is PeriodCause.BRANCH_PROMOTION or (own_line is None and (is_import or follows_champion)):
+    is_new_line = own_line is None and (follows_champion or _counts_as_import(state, model, cause))
+    if is_new_line or cause is PeriodCause.BRANCH_PROMOTION:
         first_step = LineStep(champion, get_training_state_digest(state, model), txn.next_seq())
         _change_line(txn, key, ((first_step,), *lines))
         return
-    if own_line is not None and own_line is not lines[0]:
+    if own_line is None:
+        _assign_champion_to_current_line(txn, key, champion)
+    elif own_line is not lines[0]:
         leaves_line = is_chosen and not _has_model(own_line, replaced) and not _have_states_expired(state, own_line)
         if leaves_line or follows_champion:
             _change_line(txn, key, (own_line, *(line for line in lines if line is not own_line)))
     if is_chosen and not _trains_with_state(state, key):
         _drop_descendants(txn, key, replaced, champion)
+
+
+def _find_line_of_champion(state: State, key: str, champion: str) -> Line | None:
+    row = state.training_lines.get(key) or TrainingLines(key, ())
+    first_model = row.lines_by_champion.get(champion)
+    return next((line for line in row.lines if _has_model(line, champion) or line[-1].model == first_model), None)
+
+
+def _assign_champion_to_current_line(txn: Txn, key: str, champion: str) -> None:
+    """Remember the line to which a rollback returns if it restores a champion that training did not follow."""
+    row = txn.training_lines.require(key)
+    restorable = {digest: first for digest, first in row.lines_by_champion.items() if digest in txn.artifacts.rows}
+    txn.training_lines.change(key, lines_by_champion={**restorable, champion: row.lines[0][-1].model})
 
 
 def _counts_as_import(state: State, model: Model, cause: PeriodCause) -> bool:

@@ -35,5 +35,7 @@ class TrainingLines(Struct, frozen=True, gc=False):
     lines: tuple[Line, ...]
     #: The sequence number at which the config changed to its current line, or 0 if that is its first line.
     changed_seq: int = 0
+    #: For each champion that is no step, such as the model of a user's item, the first model of its line.
+    lines_by_champion: dict[str, str] = {}
     #: None if the cluster has not been restored since the config got its first line.
     restored: RestoredLine | None = None

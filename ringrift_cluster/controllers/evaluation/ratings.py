@@ -118,7 +118,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
 
 def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next rating games between two champions, or a champion and a baseline, one work item at a time."""
-    unique = f"rating/{key}"
+    unique = generated_ids.build_unique_name(generated_ids.RATING, key)
     if not state.cluster.supports(RATING_GAMES) or not config.gate.rating_games or unique in state.index.unique:
         return []
     pair = _choose_next_player_pair(state, key, config)

@@ -81,7 +81,7 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
 def _queue_ungated_champion_check_games(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next games from which the regression alert of a champion without a gating match is computed."""
     comparison, _ = check_ungated_champions_for_regression(state, key, config)
-    unique = f"watch/{key}"
+    unique = generated_ids.build_unique_name(generated_ids.WATCH, key)
     if comparison is None or comparison.is_regression or unique in state.index.unique:
         return []
     model, reference = comparison.model.digest, comparison.reference.digest

@@ -126,7 +126,8 @@ def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> 
     # Vary the seed, because the seed of a rejected model would produce the same model again.
     model_count = len(state.index.models.get(key, ()))
     params = {"seed": str(derive_seed_from_id(f"{name}-{model_count}"))}
-    item = build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")
+    unique = generated_ids.build_unique_name(generated_ids.INITIAL, key)
+    item = build_stage_item(name, "initial", key, config.initial, params=params, unique=unique)
     origin = build_pipeline_origin(Purpose.INITIAL, number=count_items_of_series(state, series))
     return [add_item_origin(state.cluster, item, origin)]
 

@@ -66,8 +66,6 @@ from statemachine.work.window import build_numbered_game_file_inputs, select_tra
 MAX_FILES = 1_000
 #: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
 BUCKET_CAPACITY = 4
-#: Prefix of the unique name of the last stage after training, which delays the next training job.
-AFTER_TRAINING = "after-training"
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
@@ -106,8 +104,10 @@ def _may_repeat_training(state: State, key: str) -> bool:
 
 def find_unfinished_training_item(state: State, key: str) -> Work | None:
     """Return a config's unfinished training item or, after it, the item of the last stage that follows it."""
-    unique = state.index.unique
-    return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
+    names = (
+        generated_ids.build_unique_name(role, key) for role in (generated_ids.TRAINING, generated_ids.AFTER_TRAINING)
+    )
+    return next((state.work[state.index.unique[name]] for name in names if name in state.index.unique), None)
 
 
 def repair_unfinished_training(state: State, config: GameConfig, item: Work) -> list[Command]:
@@ -170,7 +170,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         settings.stage,
         params=params,
         inputs=_build_head_inputs(head),
-        unique=f"training/{key}",
+        unique=generated_ids.build_unique_name(generated_ids.TRAINING, key),
         takes=_select_upstream_outputs(state, items[-1], settings.stage) if items else [],
     )
     items.append(add_item_origin(state.cluster, training, origin))
@@ -206,7 +206,7 @@ def _build_items_after_training(
         if next_name:
             params[chains.NEXT_ITEM] = next_name
         else:
-            unique = f"{AFTER_TRAINING}/{training.config}"
+            unique = generated_ids.build_unique_name(generated_ids.AFTER_TRAINING, training.config)
         takes = _select_upstream_outputs(state, previous_item, step.stage)
         item = build_stage_item(name, step.name, training.config, step.stage, params=params, unique=unique, takes=takes)
         items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))

@@ -14,6 +14,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope
+from statemachine.versioned_structs import convert_struct_to_type, convert_to_feature_level
 from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
@@ -109,11 +110,22 @@ class Scenario:
         )
         return [
             *build_tokens_and_templates(),
-            change_setting(f"config/{GANG_CONFIG}", vary_game_config(rng, gang_config)),
-            change_setting(f"config/{SOLO_CONFIG}", vary_game_config(rng, solo_config)),
+            change_setting(f"config/{GANG_CONFIG}", self._vary_game_config(rng, gang_config)),
+            change_setting(f"config/{SOLO_CONFIG}", self._vary_game_config(rng, solo_config)),
             change_setting("retention", RETENTION),
             change_setting("autoscaling", autoscaling),
         ]
+
+    def _vary_game_config(self, rng: random.Random, config: GameConfig) -> GameConfig:
+        """Draw the numbers of a config's stages, and keep the relations that a user must keep."""
+        parts = (config.selfplay, config.training, config.gate)
+        selfplay, training, gate = (vary_numbers(rng, part) for part in parts)
+        selfplay = replace(selfplay, ahead_games=max(selfplay.ahead_games, training.games_between))
+        # With `leave_one_out`, a verdict waits indefinitely for a node that hangs, as the manual says.
+        leave_one_out = gate.leave_one_out and self.defect is not Defect.HANGS
+        gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
+        varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
+        return convert_struct_to_type(convert_to_feature_level(varied_config, self.first_level), GameConfig)
 
 
 def build_tokens_and_templates() -> list[Command]:
@@ -123,14 +135,6 @@ def build_tokens_and_templates() -> list[Command]:
         change_setting("template/run", Template(("run",), project=PROJECT)),
         change_setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
     ]
-
-
-def vary_game_config(rng: random.Random, config: GameConfig) -> GameConfig:
-    """Draw the numbers of a config's stages, and keep the relations that a user must keep."""
-    selfplay, training, gate = (vary_numbers(rng, part) for part in (config.selfplay, config.training, config.gate))
-    selfplay = replace(selfplay, ahead_games=max(selfplay.ahead_games, training.games_between))
-    gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games))
-    return replace(config, selfplay=selfplay, training=training, gate=gate)
 
 
 def build_game_config(*, nodes: int, promote: str, has_stages: bool, keeps_state: bool = True) -> GameConfig:

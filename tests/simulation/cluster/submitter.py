@@ -36,6 +36,7 @@ class Submitter:
             "work_type": lambda: rng.choice(WORK_TYPES),
             "template": lambda: rng.choice(("", "", "run", "train")),
             "params": self._draw_params,
+            "unique": lambda: rng.choice(("",) * 8 + (f"training/{self._key}", f"mine/{self._key}")),
             "inputs": lambda: rng.choice(((), (Input("init", self._draw_digest()),))),
             "job": lambda: rng.choice([*world.state.jobs][-10:]),
             "StartGauntlet.gauntlet": self._draw_test_id,
@@ -77,6 +78,8 @@ class Submitter:
         match command:
             case AddWork():
                 item = _mark_item(replace(command, gauntlet="") if is_from_route else command)
+                if scope is Scope.ADMIN:
+                    item = replace(item, unique="")  # An administrator may hold back the pipeline on purpose.
                 return apply_work_defaults(state, item) if is_from_route else item
             case StartSearch(evaluation=AddWork() as evaluation):
                 return replace(command, evaluation=_mark_item(evaluation))

@@ -14,6 +14,7 @@ from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.orphans import Origin, RegisterOrphan3
 from statemachine.commands.work import CancelWork
 from statemachine.models import training_line
+from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
@@ -406,3 +407,34 @@ def test_a_branch_that_has_ended_keeps_its_head():
     cluster.train("b1", config=BRANCH)
     cluster.apply_steps(EndBranch(BRANCH, "cancelled", "not needed"))
     assert cluster.head(BRANCH) == ("b1", "")
+
+
+@pytest.mark.parametrize("later_models", [(), ("x1",)])
+def test_a_rollback_to_the_model_of_a_user_returns_to_the_line_in_which_it_was_champion(later_models):
+    cluster = LineCluster()
+    cluster.train("g1")
+    cluster.train_by_hand("manual")
+    cluster.win_gate("manual")
+    cluster.train("g2")
+    cluster.import_model("imported")
+    cluster.promote("imported")
+    cluster.train(*later_models)
+    cluster.roll_back("manual")
+    assert cluster.head() == ("g2", "g2")
+
+
+def test_the_model_of_a_user_does_not_replace_a_line_that_has_no_state_yet():
+    cluster = LineCluster()
+    cluster.train_by_hand("manual")
+    cluster.win_gate("manual")
+    assert cluster.head() == ("g0", "")
+
+
+def test_training_does_not_fall_back_into_a_line_that_the_config_has_left():
+    cluster = LineCluster()
+    cluster.train("g1")
+    cluster.train_branch_champion("b1")
+    cluster.apply_steps(PROMOTE_BRANCH, DropHolder(digest_of_state("b1"), "a"))
+    assert find_reason_training_must_wait(cluster.state, CONFIG) is not None
+    cluster.apply_steps(RemoveArtifacts("lost", (digest_of_state("b1"),)))
+    assert (cluster.head(), find_reason_training_must_wait(cluster.state, CONFIG)) == (("b1", ""), None)

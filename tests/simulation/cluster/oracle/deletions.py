@@ -82,13 +82,15 @@ class DeletionOracle:
             self._report(f"rows of the deleted config remain: {remaining[:3]}")
 
     def _has_other_owner(self, row: str) -> bool:
-        """Return whether a row may name the config in a report of orphans, a quarantine or a preemption."""
+        """Return whether a row may name the config in a report of orphans, a quarantine, a preemption or a user's text."""
         state = self._world.state
         table, key = row.split(" ", 1)
         if table == "jobs":
             return not state.jobs[key].config.startswith(TRIAL_CONFIG)
         if table == "work":
             return not state.work[key].spec.config.startswith(TRIAL_CONFIG)
+        if table == "derivations":
+            return key in state.models and not state.models[key].config.startswith(TRIAL_CONFIG)
         return table in ("cluster", "peers")
 
     def _report(self, description: str) -> None:

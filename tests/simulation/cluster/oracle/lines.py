@@ -15,6 +15,8 @@ class Line:
     models: set[str]
     #: Oldest first. The first entry is the state of the first model, and is empty if that model has none.
     states: list[str]
+    #: The champions that training did not follow while this line was current.
+    other_champions: set[str] = field(default_factory=set)
 
 
 @dataclass
@@ -28,7 +30,7 @@ class ChosenLines:
         return self.lines[0] if self.lines else None
 
     def find_line(self, model: str) -> Line | None:
-        return next((line for line in self.lines if model in line.models), None)
+        return next((line for line in self.lines if model in line.models | line.other_champions), None)
 
     def start_line(self, model: str) -> None:
         self.lines = [Line(model, {model}, [self.weights[model].state]), *self.lines][:MAX_LINES]
@@ -38,11 +40,9 @@ class ChosenLines:
         self.lines.insert(0, line)
 
     def iter_states(self) -> Iterator[str]:
-        """Yield the states from which training may continue, best first. A model without state hides earlier lines."""
-        for line in self.lines:
+        """Yield the states from which training may continue, best first."""
+        for line in self.lines[:1]:
             yield from filter(None, reversed(line.states))
-            if not line.states[0]:
-                return
 
     def abandon_descendants(self, replaced: str, champion: str) -> None:
         """Remove the models that owe their weights to a replaced champion, unless they owe them to the new one too."""

@@ -131,12 +131,14 @@ class TrainingOracle:
         is_chosen = isinstance(command, RollbackModel) or command.evidence.kind == "operator"
         if not is_chosen:
             self._check_promotion_by_pipeline(command)
-        follows_champion = not self._trains_with_state(key)
+        follows_champion = self._lines[key].current is None or not self._world.state.keeps_training_state(key)
         line = self._lines[key].find_line(model)
         is_import = model in self._imported_models or (is_chosen and not self._programs.weights[model].state)
         if line is None and (follows_champion or (is_import and not is_rollback)):
             self._change_lines(key).start_line(model)
             return
+        if line is None:
+            self._lines[key].current.other_champions.add(model)
         is_other_line = line is not None and line is not self._lines[key].current
         if is_other_line and (
             follows_champion or (is_chosen and replaced not in line.models and self._can_resume(line))
@@ -231,6 +233,10 @@ class TrainingOracle:
             Line(line[-1].model, {step.model for step in line}, [step.state for step in reversed(line)])
             for line in get_training_lines(self._world.state, key)
         ]
+        row = self._world.state.training_lines.get(key)
+        for champion, first_model in row.lines_by_champion.items() if row is not None else ():
+            for line in self._lines[key].lines:
+                line.other_champions.update([champion] * (line.first_model == first_model))
 
     # --- Training jobs ------------------------------------------------------------------------------
 
