@@ -21,7 +21,14 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan, StartPlan2, StartPlan3
-from statemachine.commands.searches import EndSearch, StartOptionSearch, StartSearch, StartSearch2, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    EndSearch,
+    StartOptionSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.work import AddWork, AddWork2, AddWork4, CancelWork, DismissFailures, RetryWork
 from statemachine.models.training_line import find_head
 from statemachine.origins import add_test_origin, build_pipeline_origin
@@ -57,6 +64,10 @@ class Target(StatefulPipeline):
 
     def result(self, job: Job) -> CompleteJob:
         item = self.state.work[job.work]
+        if job.work_type == "search":
+            # This stands in for the optimizer, so that the leader queues the user's evaluation.
+            self.apply(BeginGeneration("search", 1, (("0.5",),), ""))
+            return CompleteJob(job.job, job.fence)
         if item.spec.template != "run" and not item.reproduces:
             return super().result(job)
         outputs = tuple(Output(kind, digest_of(f"{job.job} {kind}"), 10, kind) for kind in ("model", TRAINING_STATE))
@@ -115,7 +126,7 @@ def list_attempts(target: Target) -> list[list[Command]]:
             EndSearch("search", "completed", "done"),
         ],
         [StartOptionSearch(**asdict(search), base=target.players[1])],
-        [StopJob(job.job, job.fence), CancelWork(job.work), RetryWork(target.model.work), DismissFailures()],
+        [StopJob(job.job, job.fence, "enough"), CancelWork(job.work), RetryWork(target.model.work), DismissFailures()],
     ]
 
 

@@ -82,7 +82,7 @@ class DeletionOracle:
             self._report(f"rows of the deleted config remain: {remaining[:3]}")
 
     def _has_other_owner(self, row: str) -> bool:
-        """Return whether a row may name the config in a report of orphans, a quarantine, a preemption or a user's text."""
+        """Return whether a row belongs to something else, and only names the config in a report or a parameter."""
         state = self._world.state
         table, key = row.split(" ", 1)
         if table == "jobs":
