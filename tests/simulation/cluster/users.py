@@ -188,7 +188,7 @@ class Users:
     def _void_matches_of_node(self) -> None:
         """Void the recent matches, or all matches, of a node that has played lately. The node may be healthy."""
         state = self._world.state
-        if recent_matches := list(state.matches.values())[-10:]:
+        if recent_matches := [match for match in state.matches.values() if match.peer][-10:]:
             node = self._rng.choice(recent_matches).peer
             period_ms = self._rng.choice((30 * MINUTE_MS, 2 * HOUR_MS, state.now_ms))
             self._send(VoidNodeMatches(node, REASON, max(state.now_ms - period_ms, 0)))
