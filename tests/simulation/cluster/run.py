@@ -96,6 +96,7 @@ class RandomRun(Simulation):
     def recover(self) -> None:
         """Stop the faults. Only the bad node stays, and it must not keep any config from training."""
         self.agents.failure_chance = self.provider.failure_chance = 0
+        self._users.end_surplus_branches()
         self._users.is_active = False
         self._pausing_user.remove_pauses_and_limits()
         self._growth_user.stop()

@@ -9,10 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.query_results import Alarm
-from statemachine.schema.work import LIVE_WORK
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
@@ -106,18 +104,10 @@ class Simulation:
         """Run until every config has produced another model. No alert excuses a config that fails to."""
         started_at_ms = self.world.now_ms
         self._run_until(RECOVERY_HOURS, lambda: not self.progress.list_configs_without_model(started_at_ms))
-        self._run_until(
-            1, lambda: not any(map(self._is_training, self.progress.list_configs_without_model(started_at_ms)))
-        )
         if self.world.findings.by_rule:
             return
         for key in self.progress.list_configs_without_model(started_at_ms):
             self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
-
-    def _is_training(self, key: str) -> bool:
-        """Return whether a training job or a later stage is running, which may finish after the deadline."""
-        item = find_unfinished_training_item(self.world.state, key)
-        return item is not None and (item.status in LIVE_WORK or item.spec.work_type != "training")
 
     def shut_down(self) -> None:
         self.administrator.shut_down()
