@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from statemachine.commands import IdempotentCommand, SignedCommand, unwrap_command
+from statemachine.commands import AttributedCommand, IdempotentCommand, SignedCommand, unwrap_command
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -32,9 +32,10 @@ ENTRIES = 1_000
 #: Histories are added until all goals are reached. If this many are not enough, improve the generator in `histories`.
 MAX_HISTORIES = 12
 #: Every command, table and status that the histories must reach.
+WRAPPERS = (AttributedCommand, IdempotentCommand, SignedCommand)
 GOALS = frozenset(
     {
-        *(f"command {kind.__name__}" for kind in HANDLERS if kind not in (IdempotentCommand, SignedCommand)),
+        *(f"command {kind.__name__}" for kind in HANDLERS if kind not in WRAPPERS),
         *(f"table {name}" for name in TABLES),
         *(f"work {status}" for status in WorkStatus),
         *(f"job {status}" for status in Actual),
