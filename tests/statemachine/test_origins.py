@@ -234,3 +234,15 @@ def test_the_model_of_a_submit_token_must_play_a_gating_match(origin, may_skip):
     cluster.request(add_work("mine", "training"), origin)
     cluster.finish_training("mine", "manual")
     assert may_skip_gating_match(cluster.state, digest_of("manual")) == may_skip
+
+
+@pytest.mark.parametrize(
+    ("name", "is_reserved"),
+    [
+        (generated_ids.build_unique_name(generated_ids.AFTER_TRAINING, CONFIG), True),
+        ("training", False),
+        (f"my-training/{CONFIG}", False),
+    ],
+)
+def test_only_the_unique_names_that_controllers_use_are_reserved(name, is_reserved):
+    assert generated_ids.is_unique_name_of_pipeline(name) == is_reserved
