@@ -28,6 +28,7 @@ from statemachine.feature_levels import (
     GAME_RECORDS,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
+    TRAINING_LINES,
     TRAINING_STATES,
 )
 from statemachine.models import lineage
@@ -269,7 +270,9 @@ def refuse_deletion_if_in_use(txn: Txn, row: Artifact, *, readers: int) -> None:
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is an input of {readers} unfinished {items}")
     if project_versions.is_version_in_any_project(txn.state, digest):
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is a code version of a project")
-    if digest in txn.state.index.kept:
+    # A lost file cannot serve a reproduction, and a lost training state blocks training until it is removed.
+    is_lost = not row.holders and txn.cluster.supports(TRAINING_LINES)
+    if digest in txn.state.index.kept and not is_lost:
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is needed to reproduce a kept model")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, RefuseModel
@@ -126,6 +126,13 @@ def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> No
     cluster = with_games()
     cluster.apply_steps(*GUARDS[guard], add_work("t", "training", inputs=build_game_inputs("old"), unique=UNIQUE))
     cluster.assert_refused(removal("old", "x"), Code.CONFLICT, digest_of("x"))
+
+
+def test_a_lost_file_can_be_removed_although_a_kept_model_was_trained_from_it() -> None:
+    cluster = with_games()
+    cluster.apply_steps(*GUARDS["the games of a kept model"], DropHolder(digest_of("x"), "a"), removal("x"))
+    assert digest_of("x") not in cluster.state.artifacts
+    assert cluster.state.models[digest_of("m")].kept
 
 
 def test_nothing_is_removed_if_one_file_is_unknown() -> None:
