@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
@@ -50,6 +51,8 @@ class TrainingOracle:
         #: The files that the cluster decided to delete, although a node may not have done so yet.
         self._deleted: set[str] = set()
         self._imported_models: set[str] = set()
+        #: The training items that were open when a model was recovered. That model may have become the head.
+        self._overtaken_items: set[str] = set()
         self._evaluated_models: set[str] = set()
         #: The start of each training job, by fencing token.
         self._starts: dict[int, Start] = {}
@@ -90,6 +93,8 @@ class TrainingOracle:
                 self._imported_models.add(digest)
             case RegisterOrphan(digest=digest, artifact_kind="model") if digest in state.models:
                 self._observe_recovered_model(digest)
+                if item := find_unfinished_training_item(state, state.models[digest].config):
+                    self._overtaken_items.add(item.work)
             case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
                 self._check_model_of_new_item(state.work[name])
             case CompleteJob(job=name):
@@ -292,7 +297,10 @@ class TrainingOracle:
         key = training.spec.config
         if start.line is None or start.line is not self._lines[key].current or start.skipped_state:
             return False
-        return bool(find_input(training, "state")) or self._is_in_current_line(key, find_input(training, "init"))
+        if find_input(training, "state"):
+            return True
+        is_overtaken = training.work in self._overtaken_items
+        return not is_overtaken and self._is_in_current_line(key, find_input(training, "init"))
 
     def _extend_line(self, key: str, models: list[str], states: list[str]) -> None:
         line = self._lines[key].current
