@@ -284,3 +284,7 @@ REASON_CODES = 6
 TRAINING_LINES = 6
 #: A gating match cannot have the ID of a match plan, which would receive all of its games.
 DISTINCT_TEST_IDS = 6
+#: A config's stages can run independently, with sizes that follow the measured durations of its jobs.
+INDEPENDENT_STAGES = 6
+#: Nodes fill in the placeholder {cache}.
+JOB_CACHES = 6

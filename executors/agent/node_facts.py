@@ -25,6 +25,7 @@ from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, find_g
 from executors.machine.gpu.memory_use import ExternalGpuMemory
 from executors.machine.gpu.nvml import GpuReading, GpuScanner, GpuScanResult
 from executors.machine.gpu.reports import round_with_hysteresis
+from executors.process import job_cache
 from statemachine.commands.peers import DrainGpu
 from statemachine.feature_levels import LOAD_REPORTS
 from statemachine.replica import ReplicaError
@@ -274,7 +275,7 @@ class NodeFactsCollector:
     async def drain_suspect_gpus_and_delete_old_files(
         self, logs: JobLogReader, held: Sequence[tuple[str, Path]]
     ) -> None:
-        """Ask the cluster to drain suspect GPUs, and periodically delete old job directories and checkpoints.
+        """Ask the cluster to drain suspect GPUs, and periodically delete old job directories, checkpoints and caches.
 
         `held` lists the work ID and directory of each unfinished job.
         """
@@ -292,15 +293,33 @@ class NodeFactsCollector:
             deleted += await resources.run_in_disk_pool(
                 delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoint_retention_s
             )
+            if resources.store.caches is not None:
+                await resources.run_in_disk_pool(self._delete_old_caches, resources.store.caches.caches_dir)
             if resources.store.projects is not None:
+                # A build costs more to repeat than a cache, so keep the builds if the caches have freed enough space.
+                is_disk_low = await resources.run_in_disk_pool(self._is_disk_still_low)
                 await resources.store.projects.delete_unused_builds(
-                    0.0 if self._low_disk else options.checkpoint_retention_s
+                    0.0 if is_disk_low else options.checkpoint_retention_s
                 )
         except (ReplicaError, OSError) as error:
             log.warning("event=maintenance_waits error=%s", error)
             return
         if deleted:
             log.info("event=old_files_deleted folders=%d", len(deleted))
+
+    def _delete_old_caches(self, caches_dir: Path) -> None:
+        """Delete the expired job caches, and further unused caches while the disk is low. Blocking."""
+        cutoff_s = self._resources.clock.wall_ms() / 1000 - self._resources.options.checkpoint_retention_s
+        job_cache.delete_expired_caches(caches_dir, cutoff_s)
+        job_cache.delete_caches_while(caches_dir, self._is_disk_still_low)
+
+    def _is_disk_still_low(self) -> bool:
+        """Return whether a disk that was low at the last measurement is low now. Blocking."""
+        if not self._low_disk:
+            return False
+        floor = self._resources.options.disk_floor
+        disks = self._resources.driver.measure_disk_space()
+        return any(floor.describe_disk_shortage(disk.free_bytes, disk.total_bytes, was_low=True) for disk in disks)
 
     async def _drain_suspect_gpus(self) -> None:
         """Ask the cluster to drain suspect GPUs."""

@@ -51,7 +51,8 @@ class AgentOptions:
     program_env_file: Path | None = None
     log_retention_s: float = 3 * 86_400.0
     max_total_log_bytes: int = 4 * GIB
-    #: Retention period for the checkpoints of work items that did not complete on this node.
+    #: Retention period for the checkpoints of work items that did not complete on this node, and for unused project
+    #: builds and job caches.
     checkpoint_retention_s: float = 7 * 86_400.0
     #: Age at which a file is deleted if the cluster state does not reference it.
     blob_min_age_s: float = 900.0

@@ -10,6 +10,7 @@ from typing import ParamSpec, TypeVar
 
 import httpx
 
+from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.options import AgentOptions
 from executors.agent.project_builds import ProjectBuildCache
@@ -19,6 +20,7 @@ from executors.drivers.base import Driver
 from executors.drivers.local import LocalDriver
 from executors.machine import host
 from executors.machine.host import Clock
+from executors.process import job_cache
 from executors.storage.fetch import ArtifactDownloader, ObjectStore
 from executors.storage.limits import RateLimiter
 from executors.storage.ownership import StoreOwnership
@@ -107,9 +109,10 @@ def open_node_resources(
     (data_dir / "jobs").mkdir(parents=True, exist_ok=True)
     disk_pool = ThreadPoolExecutor(4, "agent-disk")
     start_pool = ThreadPoolExecutor(2, "agent-starts")
-    projects = None
+    projects = caches = None
     if driver is None:
         driver = LocalDriver(data_dir, disk_pool, start_pool, boot_id)
+        caches = JobCacheUsage(data_dir / job_cache.CACHES_DIR, disk_pool, clock)
         projects = ProjectBuildCache(
             data_dir / "projects",
             disk=disk_pool,
@@ -133,7 +136,7 @@ def open_node_resources(
         data_dir=data_dir,
         replica=ReplicaClient(replica),
         clock=clock,
-        store=NodeStore(identity.peer, blobs, transfers, disk_pool, options, projects),
+        store=NodeStore(identity.peer, blobs, transfers, disk_pool, options, projects, caches),
         state_db=state_db,
         driver=driver,
         start_pool=start_pool,

@@ -49,6 +49,8 @@ class MatchSide(Struct, frozen=True):
     params: dict[str, str] = {}
     #: The GPUs of the match's job, which both sides share.
     gpus: tuple[str, ...] = ()
+    #: The path of the cache of the engine's project. If empty, the engine has a temporary cache.
+    cache: str = ""
 
 
 def list_seat_assignments(players: int) -> list[str]:
@@ -147,9 +149,10 @@ def main(arguments: Sequence[str], folder: Path) -> None:
     try:
         for name, side, model in zip("ab", sides, (options.a, options.b), strict=True):
             work_dir = folder / "players" / name
+            cache = Path(side.cache) if side.cache else None
             try:
                 programs[name] = EngineProcess(
-                    work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S, gpus=side.gpus
+                    work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S, gpus=side.gpus, cache=cache
                 )
             except EngineResponseError as error:
                 raise MatchError(f"player {name} cannot play: {error}") from error

@@ -62,8 +62,8 @@ class Driver(Protocol):
         """
         ...
 
-    def build_program_context(self, folder: JobDir) -> ProgramContext:
-        """Return the job directory, Python interpreter and base environment as seen by the job's process."""
+    def build_program_context(self, folder: JobDir, cache_name: str = "") -> ProgramContext:
+        """Return the paths and base environment as seen by the job's process. Without a name, the job has no cache."""
         ...
 
     async def populate_job_dir(

@@ -15,7 +15,7 @@ from executors.jobs.checkpoint_snapshot import CheckpointSnapshot, take_snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.machine import host
 from executors.process import control as process_control
-from executors.process import shim_client
+from executors.process import job_cache, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
@@ -52,8 +52,9 @@ class LocalDriver:
         """Make the job directories private to this user. No other agent shares this data directory."""
         process_control.ensure_private_dir(self._data_dir / "jobs")
 
-    def build_program_context(self, folder: JobDir) -> ProgramContext:
-        return ProgramContext(folder.path, sys.executable, os.environ)
+    def build_program_context(self, folder: JobDir, cache_name: str = "") -> ProgramContext:
+        cache = self._data_dir / job_cache.CACHES_DIR / cache_name if cache_name else None
+        return ProgramContext(folder.path, sys.executable, os.environ, cache)
 
     async def populate_job_dir(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
@@ -70,6 +71,8 @@ class LocalDriver:
         self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         def check_and_start_shim() -> ProcessIdentity:
+            if order.is_cache_required:
+                job_cache.create_cache(Path(order.cache))
             process_control.require_program_installed(order.argv, order.cwd, order.env)
             return shim_client.start_shim(folder, order, lease_ends_at_s, self.boot_id, secrets)
 

@@ -73,11 +73,12 @@ class BadInputName(Exception):  # noqa: N818
 
 @dataclass(frozen=True, slots=True)
 class ProgramContext:
-    """The job directory, Python interpreter and base environment as seen by the job's process."""
+    """The job directory, Python interpreter, base environment and cache as seen by the job's process."""
 
     folder: Path
     python: str
     environ: Mapping[str, str]
+    cache: Path | None = None
 
 
 def check_input_name(name: str) -> str:
@@ -144,7 +145,7 @@ class JobDir:
             **templates.build_launcher_placeholder_values(job, program.folder),
         }
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
-        return templates.JobPaths(program.folder, program.python, inputs, lists)
+        return templates.JobPaths(program.folder, program.python, inputs, lists, program.cache)
 
     def populate(self, files: Mapping[str, Path], template: Template, stored: bool = False) -> None:
         """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.

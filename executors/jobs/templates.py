@@ -5,7 +5,8 @@ value, or a template default. `{inputs:PREFIX}` is a file that lists the inputs 
 argument with `{each:PREFIX}` is repeated for each of those inputs, and omitted if there are none. `{NAME:.EXT}` is the
 path of an input with that file extension, for programs that check the extension. `{{` and `}}` are literal braces.
 
-A new built-in placeholder that names code or a directory must be listed in `placeholder_roles.py`.
+A new built-in placeholder that names code or a directory must be listed in `placeholder_roles.py`. The exception is
+`{cache}`: released templates have ordinary parameters of that name, which a `submit` token must still be able to set.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ import regex
 from executors.engines import modes as engine_modes
 from executors.jobs.environment import build_job_environment
 from executors.jobs.input_files import STATE_DIR
+from executors.process import job_cache
 from executors.process.shim_client import ShimJobSpec
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, JOB_CACHES, OPENING_SEEDS
 from statemachine.schema.jobs import Job
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.templates import OutputRule, Template
@@ -45,8 +47,10 @@ PLAYER_TREES = ("tree_a", "tree_b")
 MODEL_TREE = "tree_model"
 #: The values of evaluation placeholders that neither the work item nor the template sets.
 FALLBACKS = {"options_a": "{}", "options_b": "{}", OPENING_SEED: "0"}
+#: The directory that the jobs of a project share on a node. Any other value of that name overrides it.
+CACHE = "cache"
 #: The placeholders that only later releases fill in by themselves. See `get_feature_level_of_placeholder`.
-LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED})
+LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED, CACHE})
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -77,6 +81,8 @@ class JobPaths:
     python: str
     inputs: Mapping[str, Path] = field(default_factory=dict)
     lists: Mapping[str, Path] = field(default_factory=dict)
+    #: The cache that contains `{cache}`, or None if the job has none.
+    cache: Path | None = None
 
 
 def derive_seed_from_id(work: str) -> int:
@@ -189,7 +195,7 @@ def find_placeholders_old_nodes_cannot_fill(template: Template, provided: Collec
 
 def get_feature_level_of_placeholder(name: str) -> int:
     """Return the feature level from which every node fills in a placeholder of `LATER`."""
-    return OPENING_SEEDS if name == OPENING_SEED else AUTOMATIC_PLACEHOLDERS
+    return {OPENING_SEED: OPENING_SEEDS, CACHE: JOB_CACHES}.get(name, AUTOMATIC_PLACEHOLDERS)
 
 
 def _list_template_placeholders(template: Template) -> tuple[str, ...]:
@@ -341,6 +347,10 @@ def render_job_command(
         built_in |= {"home": str(paths.job_dir / "home"), "tmp": str(paths.job_dir / "tmp")}
 
     params = engine_modes.translate_engine_name_in_params(template.argv, work.params)
+    is_cache_overridden = CACHE in params or CACHE in paths.inputs or CACHE in template.defaults
+    is_cache_required = CACHE in find_single_and_list_placeholders(template)[0] and not is_cache_overridden
+    if paths.cache is not None:
+        fallbacks[CACHE] = str(job_cache.get_files_dir(paths.cache))
 
     def resolve_placeholder(name: str) -> str | None:
         if name.startswith("inputs:"):
@@ -384,7 +394,15 @@ def render_job_command(
     cwd = render_field("cwd", template.cwd) if template.cwd else str(paths.job_dir)
     short_tmpdir = template.private and "TMPDIR" not in template.env
     return ShimJobSpec(
-        argv, env, cwd, template.nice, result=result, stop_target=template.stop_target, short_tmpdir=short_tmpdir
+        argv,
+        env,
+        cwd,
+        template.nice,
+        result=result,
+        stop_target=template.stop_target,
+        short_tmpdir=short_tmpdir,
+        cache=str(paths.cache or ""),
+        is_cache_required=is_cache_required,
     )
 
 

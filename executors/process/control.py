@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from executors.process import shim, short_tmpdir, tree_commit
+from executors.process import job_cache, shim, short_tmpdir, tree_commit
 from executors.storage.file_copies import ProgramNotInstalled, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
@@ -124,6 +124,17 @@ def start_shim(
 
     `secrets` are environment variables for the job that are never written to disk. Raises OSError.
     """
+    with job_cache.hold_cache_of_order(order) as cache_lock:
+        if cache_lock is not None:
+            # Only here are all of the user's variables known, including those of a command run and the secrets.
+            variables = job_cache.build_compiler_variables(Path(order["cache"]), {*order["env"], *secrets})
+            order = {**order, "env": {**order["env"], **variables}, "cache_lock": cache_lock}
+        return _write_order_and_spawn_shim(job_dir, order, lease_ends_at_s, boot_id, secrets)
+
+
+def _write_order_and_spawn_shim(
+    job_dir: Path, order: Mapping[str, Any], lease_ends_at_s: float, boot_id: str, secrets: Mapping[str, str]
+) -> ProcessIdentity:
     shim.write_lease(str(job_dir), lease_ends_at_s)
     shim.write_atomically(str(job_dir / "order.json"), json.dumps({**order, "open_files": OPEN_FILES}))
     log = os.open(job_dir / "shim.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
@@ -136,6 +147,7 @@ def start_shim(
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
+            pass_fds=[order["cache_lock"]] if "cache_lock" in order else [],
             start_new_session=True,
         )
     finally:
@@ -276,9 +288,12 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     The command and its environment are read from order.json. `argv` is used only if that file has no result command.
     This call blocks. Raises ResultCommandError.
     """
-    argv = (shim.read_json_record(str(job_dir / "order.json")) or {}).get("result") or argv
+    order = shim.read_json_record(str(job_dir / "order.json")) or {}
+    argv = order.get("result") or argv
     log = job_dir / "result-command.log"
-    with log.open("wb") as stderr:
+    # The program has already finished, so an unusable cache must not discard its result.
+    optional_cache = {"cache": order.get("cache")}
+    with job_cache.hold_cache_of_order(optional_cache), log.open("wb") as stderr:
         process = subprocess.Popen(
             [*SHIM, str(job_dir), *argv],
             env=_build_minimal_environment(),

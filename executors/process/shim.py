@@ -4,7 +4,7 @@
     python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
-                                  short_tmpdir, and the stdin and stdout pipes of an interactive job
+                                  short_tmpdir, cache_lock, and the stdin and stdout pipes of an interactive job
     lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
     pids.json    written first    PID, process group and start time of the job's process
     exit.json    written last     the exit status; written atomically, so it is either complete or missing
@@ -537,6 +537,9 @@ def main(job_dir: str) -> int:
     if order is None:
         print(f"shim: cannot read {job_dir}/order.json", file=sys.stderr)  # noqa: T201
         return 2
+    if "cache_lock" in order:
+        # The shim keeps this descriptor open to protect the job's cache. The program must not be able to unlock it.
+        os.set_inheritable(order["cache_lock"], False)
     started_at, oom_observer = seconds_since_boot(), oom_kills.OomKillObserver()
     record: dict[str, Any] = {"code": 127, "signal": 0, "cause": "spawn", "error": "", "oom": False}
     guard = ShimWatchdog(job_dir, order["margin_s"])

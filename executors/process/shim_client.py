@@ -41,6 +41,10 @@ class ShimJobSpec(Struct, frozen=True):
     stop_target: str = "group"
     #: Whether the shim replaces TMPDIR with a short path to the job directory's tmp/.
     short_tmpdir: bool = False
+    #: The cache that the shim locks, or empty if the job has none. See `job_cache`.
+    cache: str = ""
+    #: Whether the job uses `{cache}`, and therefore cannot start without its cache.
+    is_cache_required: bool = False
 
 
 class OutputAfterStop(Struct, frozen=True):

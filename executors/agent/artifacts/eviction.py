@@ -3,8 +3,9 @@
 Listing reports missing and unregistered copies to the cluster. It deletes this cluster's unlisted files, keeps other
 clusters' files as orphans, and stores metadata next to each listed file.
 
-Eviction runs when the store exceeds its quota. It first deletes unused project builds, which count towards the quota.
-It then asks the cluster to release copies before deleting them. The cluster never releases the last copy of a file.
+Eviction runs when the store exceeds its quota. It first deletes unused job caches and then unused project builds, both
+of which count towards the quota. It then asks the cluster to release copies before deleting them. The cluster never
+releases the last copy of a file.
 
 Scrubbing slowly rereads every file and replaces corrupt copies.
 """
@@ -200,6 +201,9 @@ class ArtifactInventory:
             return
         projects = self._store.projects
         limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
+        if (caches := self._store.caches) is not None:
+            await caches.shrink_to_limit(limit_bytes - blobs.used_bytes)
+            limit_bytes -= caches.size_bytes
         if (
             blobs.used_bytes <= limit_bytes
             or await self._store.run_in_disk_pool(blobs.measure_used_bytes) <= limit_bytes
@@ -225,7 +229,7 @@ class ArtifactInventory:
         if not candidates:
             self._fail(
                 f"the artifact store exceeds its quota of {blobs.quota_bytes} bytes "
-                f"and no file can be evicted{self._format_orphan_hint()}"
+                f"and no file can be evicted{self._format_orphan_hint()}{self._format_cache_hint()}"
             )
 
     async def _deregister_and_delete_local_copies(self, candidates: list[StoredFile]) -> None:
@@ -275,6 +279,10 @@ class ArtifactInventory:
 
     def _format_orphan_hint(self) -> str:
         return "; orphans count towards the quota, see `ringrift-node artifacts orphans`" if self._orphans else ""
+
+    def _format_cache_hint(self) -> str:
+        cache_bytes = self._store.caches.size_bytes if self._store.caches is not None else 0
+        return f"; the caches of running jobs take {cache_bytes} bytes of the quota" if cache_bytes else ""
 
 
 class ChecksumScrubber:

@@ -7,6 +7,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass
 from typing import ParamSpec, TypeVar
 
+from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.options import AgentOptions
 from executors.agent.project_builds import ProjectBuildCache
 from executors.storage.fetch import ArtifactDownloader
@@ -19,7 +20,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class NodeStore:
-    """A node's artifact files, downloads and project builds."""
+    """A node's artifact files, downloads, project builds and job caches."""
 
     #: The name under which the cluster lists this store as a holder of files.
     peer: str
@@ -31,6 +32,8 @@ class NodeStore:
     options: AgentOptions
     #: Built code versions, which count towards the quota of `blobs`. None if the machine cannot build projects.
     projects: ProjectBuildCache | None = None
+    #: The caches of jobs, which also count towards the quota. None for an SSH host, which deletes its own caches.
+    caches: JobCacheUsage | None = None
 
     async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await run_in_thread_pool(self.disk_pool, call, *args, **kwargs)

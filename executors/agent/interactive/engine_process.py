@@ -47,6 +47,7 @@ class EngineProcess:
         idle_s: float = IDLE_S,
         clock: Callable[[], float] = HostClock().monotonic_s,
         gpus: tuple[str, ...] = (),
+        cache: Path | None = None,
     ) -> None:
         """Start the engine, with `work_dir` as its private working directory. Raises EngineResponseError."""
         self._work_dir = work_dir
@@ -75,6 +76,7 @@ class EngineProcess:
                 config=config,
                 grace_s=GRACE_S,
                 gpus=gpus,
+                cache=cache,
             )
             self._pipes = work_dir / "asked", work_dir / "answered"
             for pipe in self._pipes:

@@ -18,6 +18,7 @@ from executors.agent.interactive.single_flight import SingleFlightCache
 from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
     choose_stage_gpus,
+    find_stage_cache,
     find_stage_program,
     prepare_stage_program,
 )
@@ -123,6 +124,7 @@ class PlayEnginePool:
             stage_program.params,
             clock=resources.clock.boot_s,
             gpus=gpus,
+            cache=find_stage_cache(resources, stage_program),
         )
         self._running[model] = _RunningEngine(program, template, stage_program.params)
         return self._running[model]

@@ -21,6 +21,7 @@ from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
     choose_stage_gpus,
     disable_source_tree_copy,
+    find_stage_cache,
     find_stage_program,
     prepare_stage_program,
 )
@@ -101,6 +102,7 @@ class GameViewCache:
                 stage_program.params,
                 self._closed.is_set,
                 gpus,
+                find_stage_cache(resources, stage_program),
             )
         except GameDisplayError as error:
             # A project's program is often written for self-play games, whose format differs from that of evaluations.
@@ -134,6 +136,7 @@ def run_game_display_program(
     params: Mapping[str, str] = MappingProxyType({}),
     interrupted: Callable[[], bool] = lambda: False,
     gpus: tuple[str, ...] = (),
+    cache: Path | None = None,
 ) -> tuple[Position, ...]:
     """Run a program in the private directory `work_dir` to extract one game. Blocking. Raises GameDisplayError.
 
@@ -153,6 +156,7 @@ def run_game_display_program(
             config=config,
             grace_s=GRACE_S,
             gpus=gpus,
+            cache=cache,
         )
         report = trial.run(stop_after_s=PROGRAM_TIMEOUT_S, interrupted=interrupted)
         if report.ended_by != "itself":

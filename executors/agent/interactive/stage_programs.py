@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.agent.interactive.trial_gpus import choose_trial_gpus_of_node
 from executors.agent.resources import NodeResources
-from executors.jobs import model_inputs
+from executors.jobs import cache_names, model_inputs
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.store import BlobError
 from executors.storage.tar_extraction import TreeArchiveError
@@ -61,6 +61,8 @@ class StageProgram(Struct, frozen=True):
     #: The artifact kind of the file. Set only if the config defines the stage.
     kind: str = ""
     needs: Needs = Needs()
+    #: The name of the stage's template. Empty for a built-in program.
+    template_name: str = ""
 
 
 def find_stage_program(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
@@ -79,7 +81,16 @@ def find_stage_program(state: State, stage: StageName, kind: str, digest: str, b
     packed = queries.resolve_input(state, "project", version.digest) if version is not None else None
     stored_kind = state.artifacts[digest].kind if digest in state.artifacts else ""
     needs = state.resource_needs(stage_settings)
-    return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed, stored_kind, needs)
+    params, template_name = stage_settings.params, stage_settings.template
+    return StageProgram(stage, file, config_name, program, params, version, packed, stored_kind, needs, template_name)
+
+
+def find_stage_cache(resources: NodeResources, stage_program: StageProgram) -> Path | None:
+    """Return the cache that a stage's program shares with jobs, or None for a built-in program, which needs none."""
+    program, caches = stage_program.program, resources.store.caches
+    if not stage_program.template_name or program is None or caches is None:
+        return None
+    return caches.caches_dir / cache_names.build_cache_name(program, stage_program.template_name)
 
 
 async def choose_stage_gpus(resources: NodeResources, stage_program: StageProgram) -> tuple[str, ...]:

@@ -20,14 +20,14 @@ from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
 from executors.process import control as process_control
-from executors.process import shim, shim_client
+from executors.process import job_cache, shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.results import collect
 from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import Failure, Success, is_inside_out_dir
 from executors.results.progress import ProgressReader
 from executors.storage import directory_archive
-from executors.storage.file_copies import ProgramNotInstalled
+from executors.storage.file_copies import ProgramNotInstalled, remove_tree
 from executors.text.files import InvalidTextError
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
@@ -76,8 +76,13 @@ class Trial:
         program_env_file: Path | None = None,
         gpus: tuple[str, ...] = (),
         original: OriginalJob | None = None,
+        cache: Path | None = None,
     ) -> None:
-        """Validate the template and prepare the job directory. The program sees only `gpus`. Raises TrialError."""
+        """Validate the template and prepare the job directory. The program sees only `gpus`. Raises TrialError.
+
+        `cache` is a cache that the trial shares with other programs. Without it, the trial has an empty cache, which
+        `run` deletes.
+        """
         if problems := templates.find_template_errors(template) or output_patterns.describe_slow_regexes(template):
             raise TrialError("; ".join(problems))
         if engine_error := engine_modes.describe_unsupported_engine_error(template.argv, params.get("engine", "")):
@@ -111,13 +116,17 @@ class Trial:
             ResolvedInput(name, digests.get(name, ""), path.stat().st_size, ()) for name, path in inputs.items()
         )
         self.folder = JobDir(data_dir, job.job, job.fence, job.work)
+        self._own_cache = self.folder.path / ".trial-cache"
+        cache = cache or self._own_cache
         try:
-            program = ProgramContext(self.folder.path, sys.executable, self._inherited)
+            program = ProgramContext(self.folder.path, sys.executable, self._inherited, cache)
             paths = self.folder.prepare(Assignment(job, self._work, template, resolved, 0), inputs, template, program)
             self.rendered = templates.render_job_command(template, spec, job, paths, program.environ)
             if command := self._work.command:
                 self.rendered = replace(self.rendered, argv=command.argv, env={**self.rendered.env, **command.env})
             self.folder.populate(inputs, template, stored=original is not None)
+            if self.rendered.is_cache_required:
+                job_cache.create_cache(cache)  # A debugger runs the command without a shim.
             if original is not None and original.checkpoint is not None:
                 unpack_checkpoint_archive(original.checkpoint, (self.folder.path / "checkpoint").resolve(), "")
         except (TemplateError, BadCheckpoint, BadInputName, ProgramNotInstalled, OSError, ValueError) as error:
@@ -173,9 +182,11 @@ class Trial:
             time.sleep(POLL_INTERVAL_S)  # Progress is written to files, so it must be polled.
         ended_s = time.monotonic()
         last_progress = self.folder.read_new_progress(reader) or last_progress
-        return self._build_trial_report(
+        report = self._build_trial_report(
             stop_cause, ended_s - start_s, last_progress, ended_s - stop_requested_s if stop_requested_s else 0.0
         )
+        remove_tree(self._own_cache)
+        return report
 
     def kill(self) -> None:
         """Kill the program without waiting for it to exit. Thread-safe."""

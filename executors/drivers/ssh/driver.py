@@ -41,7 +41,7 @@ from executors.machine.gpu.nvml import (
     GpuScanResult,
     create_placeholder_gpu,
 )
-from executors.process import shim
+from executors.process import job_cache, shim
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
@@ -276,9 +276,10 @@ class SshDriver:
             "claim", within_s=SLOW_REQUEST_TIMEOUT_S, incarnation=incarnation, held=[folder.name for folder in held]
         )
 
-    def build_program_context(self, folder: JobDir) -> ProgramContext:
+    def build_program_context(self, folder: JobDir, cache_name: str = "") -> ProgramContext:
         environ = {str(k): str(v) for k, v in self._hello["environ"].items()}
-        return ProgramContext(self._root / "jobs" / folder.path.name, str(self._hello["python"]), environ)
+        cache = self._root / job_cache.CACHES_DIR / cache_name if cache_name else None
+        return ProgramContext(self._root / "jobs" / folder.path.name, str(self._hello["python"]), environ, cache)
 
     # --- before the program -----------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ import pytest
 from executors.agent import project_builds
 from executors.drivers.local import LocalDriver
 from executors.engines import version_players
+from executors.jobs.cache_names import build_cache_name
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage import packed_tree
@@ -251,6 +252,30 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
     fleet(go, blobs=blobs)
 
 
+def test_code_versions_share_a_cache_that_is_evicted_before_their_builds(fleet: Any, tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path / "node/artifacts")
+    play = """
+import json, os, pathlib
+cache = pathlib.Path(os.environ["JAX_COMPILATION_CACHE_DIR"]).parent
+metrics = {"found": len(os.listdir(cache))}
+(cache / os.environ["RINGRIFT_JOB_ID"]).write_bytes(bytes(1_000_000))
+open(os.environ["RINGRIFT_JOB_DIR"] + "/result.json", "w").write(json.dumps({"metrics": metrics}))
+"""
+
+    async def go(one: Fleet) -> None:
+        for number, work in enumerate("ab"):
+            one.select(*BUILD, number=number, play=play)
+            one.begin(work)
+            assert await one.completed(work) == {"found": str(number)}
+        await wait_until_async(lambda: not one.one.agent.runners)
+        blobs.quota_bytes = 1_000_000
+        await one.one.agent.storage.inventory.evict()
+        await wait_until_async(lambda: not list((one.one.data_dir / "job-caches").iterdir()))
+        assert len(one.one.agent.resources.store.projects.built_version_digests) == 2
+
+    fleet(go, blobs=blobs)
+
+
 def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         version = one.select(*BUILD)
@@ -312,6 +337,21 @@ def test_two_versions_play_each_other_in_one_evaluation(fleet: Any, tmp_path: Pa
         assert {row.result.a, row.result.b} == {*players.values()}
         won, _, lost = wins_draws_losses(row.result.tally)
         assert (won, lost) == (4, 0)
+
+    fleet(go)
+
+
+def test_the_engines_of_a_version_match_use_the_cache_of_their_project(fleet: Any, tmp_path: Path) -> None:
+    marks_cache = 'import os; os.makedirs(os.environ["JAX_COMPILATION_CACHE_DIR"], exist_ok=True)\n'
+    thinks = marks_cache + Path(sticks.program(tmp_path).argv[1]).read_text()
+
+    async def go(one: Fleet) -> None:
+        old = one.select(*BUILD, play=thinks)
+        meet(one, one.select(*BUILD, number=2, play=thinks), old)
+        await one.completed("match")
+        (cache,) = (one.one.data_dir / "job-caches").iterdir()
+        assert cache.name == build_cache_name(RUNS, "t")
+        assert (cache / "files/jax").is_dir()
 
     fleet(go)
 

@@ -45,6 +45,7 @@ PLAIN_VALUES = {
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus"),
     *("nodes", "rank", "gpu_count", "nproc", "master_addr", "master_port"),
     *("options_a", "options_b", "first_opening", "opening_seed", "machine_speed"),
+    "cache",  # Released templates have ordinary parameters of this name.
 }
 #: The parameters of the shipped templates that choose code, other than the built-in placeholders.
 SHIPPED_CODE_PARAMETERS = {"sides", "program", "options"}

@@ -10,7 +10,7 @@ from ringrift_cluster.api.admission.work import validate_item_against_template
 from ringrift_cluster.projects.stage_layout import iter_unsupported_placeholder_warnings
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, OPENING_SEEDS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, JOB_CACHES, OPENING_SEEDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.support.state_machine import CONFIG, TEMPLATE, add_work, change_setting, define_game_config, digest_of, given
@@ -20,7 +20,7 @@ SETTING = f"template/{TEMPLATE}"
 
 @pytest.mark.parametrize("name", sorted(templates.LATER))
 def test_a_new_placeholder_needs_a_value_or_its_feature_level(name: str) -> None:
-    level = OPENING_SEEDS if name == "opening_seed" else AUTOMATIC_PLACEHOLDERS
+    level = {"opening_seed": OPENING_SEEDS, "cache": JOB_CACHES}.get(name, AUTOMATIC_PLACEHOLDERS)
     argv = ("program", f"--value={{{name}}}")
     program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
     cluster = given(change_setting(SETTING, program), change_setting("template/other", with_default), level=level - 1)

@@ -14,6 +14,7 @@ from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
     StageBuildError,
     StageProgram,
+    find_stage_cache,
     find_stage_program,
     find_stage_program_in_code_version,
     prepare_stage_program,
@@ -146,7 +147,8 @@ async def prepare_version_match_engines(runner: JobContext, prepared: PreparedJo
             raise await report_failed_build(runner, f"player {name}", error.version, model, error.failure) from error
         except ProgramUnavailable as error:
             raise JobStartError("user", f"player {name} cannot play: {error}") from error
-        sides.append(MatchSide(template, stage_program.config, stage_program.params, runner.job.gpus))
+        cache = str(find_stage_cache(resources, stage_program) or "")
+        sides.append(MatchSide(template, stage_program.config, stage_program.params, runner.job.gpus, cache))
     prepared.template = replace(
         prepared.template, defaults={**prepared.template.defaults, "sides": msgspec.json.encode(sides).decode()}
     )

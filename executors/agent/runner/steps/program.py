@@ -13,7 +13,8 @@ from executors.agent.runner.steps.command_runs import build_command_not_found_er
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
-from executors.jobs import secrets_file, templates
+from executors.engines import version_players
+from executors.jobs import cache_names, secrets_file, templates
 from executors.jobs.job_dir import BadInputName
 from executors.machine.gang_network import build_interface_env_variables
 from executors.process.shim_client import ShimJobSpec
@@ -24,6 +25,7 @@ from statemachine.feature_levels import PROGRAM_STATUS
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 from statemachine.versioned_structs import convert_to_lowest_feature_level
+from statemachine.work.pinned_templates import get_source_template_name
 
 log = logging.getLogger(__name__)
 
@@ -42,9 +44,10 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
     resources, driver, checkpoint = runner.resources, runner.resources.driver, runner.assignment.checkpoint
     template = prepared.template
     assert template is not None  # Checked by `fail_if_job_template_missing`.
+    cache_name = _choose_cache_name(runner)
     try:
         prepared.order = await run_in_thread_pool(
-            resources.start_pool, _write_job_files_and_render_command, runner, template, prepared
+            resources.start_pool, _write_job_files_and_render_command, runner, template, prepared, cache_name
         )
         checkpoint_archive = resources.store.blobs.path(checkpoint.digest) if checkpoint else None
         await runner.stop_requests.await_interruptible_step(
@@ -58,6 +61,19 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
         raise JobStartError("infrastructure", f"cannot create the job directory: {error}") from error
 
 
+def _choose_cache_name(runner: JobContext) -> str:
+    """Return the name of the job's cache, or an empty string if the job has none."""
+    template, work = runner.assignment.template, runner.assignment.work
+    assert template is not None  # Checked by `fail_if_job_template_missing`.
+    if work.spec.template == version_players.TEMPLATE:
+        return ""  # Its engines use their project's cache, which variables inherited from this job would override.
+    if work.command and not template.project:
+        return cache_names.COMMANDS
+    state = runner.resources.replica.live_state()
+    template_name = get_source_template_name(state, work.spec.template) if state is not None else work.spec.template
+    return cache_names.build_cache_name(template, template_name)
+
+
 def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
     """Release or fail a job whose program is missing here. Always raises JobPreparationCancelled or JobStartError."""
     if command := runner.assignment.work.command:
@@ -67,10 +83,12 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_job_files_and_render_command(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimJobSpec:
+def _write_job_files_and_render_command(
+    runner: JobContext, template: Template, prepared: PreparedJob, cache_name: str
+) -> ShimJobSpec:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
-    program = resources.driver.build_program_context(runner.folder)
+    program = resources.driver.build_program_context(runner.folder, cache_name)
     paths = runner.folder.prepare(assignment, prepared.files, template, program)
     gang_variables = build_interface_env_variables(resources.options.gang_interface) if runner.job.gang else {}
     order = templates.render_job_command(

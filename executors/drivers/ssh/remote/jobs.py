@@ -16,7 +16,7 @@ from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import checkpoint_archive, checkpoint_contents, checkpoint_snapshot
 from executors.jobs.input_files import STATE_DIR, place_inputs_in_job_dir
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import job_cache, shim
 from executors.process.control import ProcessIdentity
 from executors.storage import directory_archive
 from executors.storage.file_copies import remove_tree
@@ -78,6 +78,8 @@ class JobRequestHandler:
                     return {"pid": running_shim.pid, "ticks": running_shim.ticks}
                 if (folder / "exit.json").exists():
                     return {"pid": os.getpid(), "ticks": 0}
+            if order.get("is_cache_required"):
+                job_cache.create_cache(Path(order["cache"]))
             process_control.require_program_installed(order["argv"], order["cwd"], order["env"])
             process = process_control.start_shim(folder, order, lease, self._boot_id, secrets or {})
         threading.Thread(target=_reap_shim, args=(process.pid,), daemon=True).start()

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -25,7 +26,7 @@ from executors.drivers.ssh.remote.jobs import JobRequestHandler
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.machine import cgroups
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import job_cache, shim
 from executors.storage.file_copies import ProgramNotInstalled
 
 #: The server exits after this long without a request, because a connection can drop silently.
@@ -159,7 +160,14 @@ class HostServer:
         return {"dropped": len(stale_jobs)}
 
     def delete_old_files(self, files_bytes: int, checkpoints_s: float) -> dict[str, Any]:
-        """Evict unused inputs in LRU order, and delete old checkpoints."""
+        """Evict unused inputs in LRU order, and delete old checkpoints and job caches.
+
+        The job caches have the same size limit as the inputs and the same retention period as the checkpoints. A shared
+        limit would delete every unused cache whenever the inputs have filled it, which is their normal state.
+        """
+        caches_dir = self.root.path / job_cache.CACHES_DIR
+        job_cache.delete_expired_caches(caches_dir, time.time() - checkpoints_s)
+        job_cache.shrink_caches_to_limit(caches_dir, job_cache.measure_cache_sizes(caches_dir), files_bytes)
         remaining_bytes = self.inputs.evict_unused_files(files_bytes, checkpoints_s)
         delete_old_checkpoints(self.root, checkpoints_s)
         return {"files_bytes": remaining_bytes}

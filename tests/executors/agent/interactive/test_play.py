@@ -30,7 +30,9 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
     program = sticks.program(tmp_path)
 
     async def read(query: Callable[..., Any]) -> Any:
-        return SimpleNamespace(program=program, config="sticks_2p", params={}, packed=None, needs=Needs())
+        return SimpleNamespace(
+            program=program, config="sticks_2p", params={}, packed=None, needs=Needs(), template_name=""
+        )
 
     async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
         return call(*args)
@@ -43,7 +45,7 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
         data_dir=tmp_path,
         replica=SimpleNamespace(read=read),
         run_in_disk_pool=on_disk,
-        store=SimpleNamespace(blobs=SimpleNamespace(touch=touch), projects=None),
+        store=SimpleNamespace(blobs=SimpleNamespace(touch=touch), projects=None, caches=None),
         clock=Clock(),
     )
     made = PlayEnginePool(resources)

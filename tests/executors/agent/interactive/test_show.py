@@ -29,13 +29,15 @@ GAME = (Position(board=(".",)),)
 @pytest.fixture
 def games(tmp_path: Path) -> GameViewCache:
     async def read(query: Callable[..., Any]) -> Any:
-        return SimpleNamespace(program=BUILT_IN, config="hex8_2p", params={}, packed=None, needs=Needs(), kind="games")
+        return SimpleNamespace(
+            program=BUILT_IN, config="hex8_2p", params={}, packed=None, needs=Needs(), kind="games", template_name=""
+        )
 
     async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
         return call(*args)
 
     blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
-    store = SimpleNamespace(blobs=blobs, projects=None)
+    store = SimpleNamespace(blobs=blobs, projects=None, caches=None)
     resources: Any = SimpleNamespace(
         data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=on_disk, store=store
     )

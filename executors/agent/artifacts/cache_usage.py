@@ -1,0 +1,39 @@
+"""`JobCacheUsage`: the share of a node's quota that the cache directories of jobs take."""
+
+from __future__ import annotations
+
+from concurrent.futures import Executor
+from pathlib import Path
+
+from executors.machine.host import Clock
+from executors.process import job_cache
+from executors.threads import run_in_thread_pool
+
+#: Minimum interval between measurements, each of which visits every file of every cache.
+MEASURE_EVERY_S = 60.0
+
+
+class JobCacheUsage:
+    """Measures and evicts the caches of one node. Use it from a single event loop."""
+
+    def __init__(self, caches_dir: Path, disk: Executor, clock: Clock) -> None:
+        self.caches_dir = caches_dir
+        self._disk = disk
+        self._clock = clock
+        self._sizes: dict[Path, int] = {}
+        self._measured_s = float("-inf")
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all caches, as of the last call of `shrink_to_limit`."""
+        return sum(self._sizes.values())
+
+    async def shrink_to_limit(self, max_bytes: int) -> None:
+        """Delete unused caches, least recently used first, until the others fit in `max_bytes` or are all in use."""
+        if self._clock.boot_s() - self._measured_s >= MEASURE_EVERY_S:
+            self._sizes = await run_in_thread_pool(self._disk, job_cache.measure_cache_sizes, self.caches_dir)
+            self._measured_s = self._clock.boot_s()
+        if self.size_bytes > max(max_bytes, 0):
+            self._sizes = await run_in_thread_pool(
+                self._disk, job_cache.shrink_caches_to_limit, self.caches_dir, self._sizes, max_bytes
+            )
