@@ -18,6 +18,7 @@ from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
 from ringrift_cluster.projects.sizing import ASSUMED_GPU_SPEEDS, ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import (
+    SHARED_CACHE,
     StageResult,
     TrialObserver,
     build_trial_params,
@@ -285,6 +286,7 @@ class ProjectCapabilityDetector:
                 inputs,
                 config=self._key,
                 gpus=stage.trial_gpus,
+                cache=self._place / SHARED_CACHE,
             )
             report = trial.run(interrupted=self._interrupted)
         except (TrialError, BuildFailed, OSError) as error:

@@ -22,6 +22,7 @@ from executors.jobs import model_inputs, stage_inputs
 from executors.jobs.project_build import BuildFailed
 from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import count_usable_cores
+from executors.process import job_cache
 from executors.tracking.recorder import find_loss_curve_names
 from executors.types import Progress
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
@@ -41,6 +42,8 @@ from statemachine.settings.templates import Template
 HELP_TIMEOUT_S = 180.0
 #: Number of moves in the trial of the `play` stage.
 TRIAL_MOVES = 4
+#: The cache that all trials share, relative to the directory of the trials.
+SHARED_CACHE = Path(job_cache.CACHES_DIR, "trials")
 _OPTION = re.compile(r"--[A-Za-z][\w-]*")
 
 
@@ -99,8 +102,21 @@ def run_stage_trials(
     """
     outputs: dict[str, tuple[TrialOutputFile, ...]] = {}
     selfplay_counts: dict[str, int] = {}
+    cache = place / SHARED_CACHE
     # Such a project has no engine until a user adds a model.
     has_no_engine = project.evaluation_only and project.build.model and not project.build.run
+
+    def time_repeated_trial(
+        stage: ProjectStage, program: Template, params: Mapping[str, str], inputs: Mapping[str, Path]
+    ) -> float | None:
+        """Run a passed trial again and return its duration, or None if it does not complete."""
+        work_dir = place / f"{stage.name}.repeated"
+        try:
+            trial = Trial(work_dir, program, params, inputs, config=key, gpus=stage.trial_gpus, cache=cache)
+            report = trial.run(interrupted=interrupted)
+        except (TrialError, OSError):
+            return None
+        return report.seconds if report.verdict == "completed" else None
 
     def run_stage_trial(stage: ProjectStage) -> StageResult:
         if stage.name == SHOW:
@@ -124,7 +140,7 @@ def run_stage_trials(
             return StageResult(stage.name, stage.template)
         try:
             program = prepare_trial_program(stage, project, inputs, run=run)
-            trial = Trial(place / stage.name, program, params, inputs, config=key, gpus=stage.trial_gpus)
+            trial = Trial(place / stage.name, program, params, inputs, config=key, gpus=stage.trial_gpus, cache=cache)
             folder = str(trial.folder.path)
             if not run:
                 empty_file = str(_create_empty_file(place / f"{stage.name}.made"))
@@ -139,6 +155,7 @@ def run_stage_trials(
                 )
                 return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
             observer.on_trial_started(stage.name, folder)
+            sizes_before = job_cache.measure_cache_sizes(cache.parent)
             report = trial.run(
                 interrupted=interrupted, on_progress=lambda progress: observer.on_trial_progress(stage.name, progress)
             )
@@ -155,8 +172,13 @@ def run_stage_trials(
             problem = "the command produced no file for the next stage; declare its files in `outputs`"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         file = select_main_output_path(stage.name, files)
+        seconds = report.seconds
+        has_filled_cache = job_cache.measure_cache_sizes(cache.parent).get(cache, 0) > sizes_before.get(cache, 0)
+        # Speeds are estimated from the difference between this trial and larger ones, which find the cache filled.
+        if has_filled_cache and stage.name != "initial" and not project.evaluation_only:
+            seconds = time_repeated_trial(stage, program, params, inputs) or seconds
         result = StageResult(
-            stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, file, files
+            stage.name, stage.template, "", seconds, report.counts, report.metrics, folder, file, files
         )
         if stage.name == "training":
             result = replace(result, curves=find_loss_curve_names(trial.folder.path, program))
@@ -247,7 +269,7 @@ def _trial_run_game_viewer_command(
     try:
         positions = (
             show.run_game_display_program(
-                place / SHOW, program, games, key, 1, stage.params, interrupted, stage.trial_gpus
+                place / SHOW, program, games, key, 1, stage.params, interrupted, stage.trial_gpus, place / SHARED_CACHE
             )
             if run
             else ()
@@ -266,7 +288,8 @@ def _trial_run_play_command(
     if run:
         try:
             program = prepare_trial_program(stage, project, {model_inputs.MODEL: model})
-            game = EngineProcess(place / PLAY, program, model, key, stage.params, gpus=stage.trial_gpus)
+            cache = place / SHARED_CACHE
+            game = EngineProcess(place / PLAY, program, model, key, stage.params, gpus=stage.trial_gpus, cache=cache)
             try:
                 while len(moves) < TRIAL_MOVES and (turn := game.evaluate_position(moves)).moves:
                     moves.append(turn.choice)

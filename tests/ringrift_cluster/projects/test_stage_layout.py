@@ -190,3 +190,13 @@ def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Pat
     ]
     (note,) = [note for note in notes if "[evaluation]" in note]
     assert note.startswith("warning") == (level < GAME_RECORDS)
+
+
+def test_trials_share_a_cache_and_a_trial_that_fills_it_is_timed_again(tmp_path: Path) -> None:
+    text = FILE.replace("{out} {games_seen}", "{out} {games_seen} {cache}")
+    text = text.replace("export.sh {weights} {out}", "export.sh {weights} {out} {cache}")
+    shuffle = f"echo shuffle >> {tmp_path}/runs; echo compiled > $3/kernel; {SCRIPTS['shuffle.sh']}"
+    export = f"set -e; echo export >> {tmp_path}/runs; test -e $3/kernel; {SCRIPTS['export.sh']}"
+    results = tried(load(tmp_path, text, shuffle=shuffle, export=export), tmp_path / "trials")
+    assert [result.problem for result in results.values() if result.problem] == []
+    assert (tmp_path / "runs").read_text().split() == ["shuffle", "shuffle", "export"]

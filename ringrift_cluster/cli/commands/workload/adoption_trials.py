@@ -11,6 +11,7 @@ import msgspec
 
 from executors.storage import directory_archive
 from executors.storage.durable_files import sha256_of
+from executors.storage.file_copies import remove_tree
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.core.context import CliContext
@@ -52,11 +53,32 @@ def run_trials(
     run: bool,
 ) -> Iterator[TrialResultsForPlayerCount]:
     """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
+    # The directory of a failed trial is kept for its logs, so the cache, which can be large, is stored outside it.
+    caches_dir = Path(tempfile.mkdtemp(prefix="ringrift-cache-"))
+    try:
+        yield from _run_trials_with_shared_cache(project, checkout, configs, python, call, client, caches_dir, run=run)
+    finally:
+        remove_tree(caches_dir)
+
+
+def _run_trials_with_shared_cache(
+    project: Project,
+    checkout: Path,
+    configs: dict[str, GameConfig],
+    python: str,
+    call: CliContext,
+    client: Client,
+    caches_dir: Path,
+    *,
+    run: bool,
+) -> Iterator[TrialResultsForPlayerCount]:
     config_by_digest: dict[str, str] = {}
     player_counts = sorted({game_config.players for game_config in configs.values()})
     for players in player_counts:
         keys = [key for key, game_config in configs.items() if game_config.players == players]
         trial_dir = Path(tempfile.mkdtemp(prefix=passed_trials.PREFIX))
+        caches_link = trial_dir / stage_trials.SHARED_CACHE.parent
+        caches_link.symlink_to(caches_dir)
         # A RingRift checkout is too large to compare, and its stages are known to work.
         has_manifest = (project.checkout / manifest.FILE).is_file()
         passed = passed_trials.TrialResultCache(project, checkout, keys[0], trial_dir) if run and has_manifest else None
@@ -85,6 +107,7 @@ def run_trials(
                 )
                 capabilities = capability_trials.detect_capabilities(configs[keys[0]].gate.baselines)
                 stages += capabilities.failed
+        caches_link.unlink()
         yield TrialResultsForPlayerCount(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return

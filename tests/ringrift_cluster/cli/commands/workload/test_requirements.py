@@ -243,3 +243,12 @@ def test_only_speeds_that_were_measured_on_a_gpu_decide_the_sizes(project, gpus)
         return adapt_project_pipeline(loaded, ProjectCapabilities(speeds=speeds), 1, 2, None).loop
 
     assert (choose_sizes(0.5) != choose_sizes(50.0)) is bool(gpus)
+
+
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_the_cache_of_the_trials_is_deleted_even_if_a_trial_fails(cli, project, tmp_path, exit_code):
+    Path(project, "match.sh").write_text(f"touch $1/kernel {tmp_path}/ran && echo 2 won, 0 lost; exit {exit_code}")
+    write_manifest(project, ONLY_MATCH.replace("match.sh", "match.sh {cache}"))
+    cli("workload", "adopt", project, code=exit_code)
+    assert (tmp_path / "ran").exists()
+    assert not list(tmp_path.rglob("kernel"))
