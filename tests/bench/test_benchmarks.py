@@ -17,6 +17,7 @@ from tests.bench import (
     feed,
     gpu_feed_openspiel,
     heartbeats,
+    job_cache,
     large_files,
     releases,
     small_files,
@@ -124,6 +125,15 @@ def test_a_benchmark_with_its_own_table_runs(command_line: str) -> None:
     command = [sys.executable, "-m", f"tests.bench.{module}", *arguments]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-slow")
+def test_the_job_cache_benchmark_times_each_job(tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.touch()
+    timings = job_cache.measure_jobs(sys.executable, program, rounds=1)
+    assert [len(rounds) for rounds in timings.values()] == [1] * 2 * len(job_cache.VARIANTS)
 
 
 class _Lent:
