@@ -38,6 +38,8 @@ SUSPICION_FACTOR = 0.55
 TWO_NODE_SUSPICION_EVIDENCE = 2.0
 #: Minimum number of game groups on each side of an exclusion. With fewer groups, the variance is unknown.
 MIN_GROUPS = 8
+#: A second opinion needs `MIN_GROUPS` groups. In a short test, one group for this many of the first node is enough.
+GROUPS_PER_CONFIRMING_GROUP = 4
 #: A node's fault rate must exceed that of the others by this much. A brief overload must not cost a node all its games.
 MIN_EXCESS_FAULT_RATE = 0.005
 #: The smallest factor by which a binomial log-likelihood ratio is scaled. It allows for both games of a pair having the
@@ -175,8 +177,9 @@ class NodeComparison:
             return Doubt(HoldKind.CONFLICTING_NODES, (first, second), reason)
         if not verdict:
             return None
-        if len(self.nodes) == 1 and does_verdict_depend_on(self.nodes[0]):
-            return self.find_single_node_doubt()
+        doubt = self.find_single_node_doubt()
+        if doubt is not None and does_verdict_depend_on(doubt.nodes[0]):
+            return doubt
         suspects = [node for node in self.nodes if suspects_all_nodes or self._is_suspect(node)]
         deciding_nodes = tuple(filter(does_verdict_depend_on, suspects))
         if not deciding_nodes:
@@ -185,10 +188,13 @@ class NodeComparison:
         return Doubt(HoldKind.SUSPECT_NODE, deciding_nodes, reason)
 
     def find_single_node_doubt(self) -> Doubt | None:
-        """Return a doubt if only one node has played."""
-        if len(self.nodes) != 1:
-            return None
-        return Doubt(HoldKind.SINGLE_NODE, tuple(self.nodes), f"all games were played on {self.nodes[0]}")
+        """Return a doubt if only one node has played, or the others have played too little to contradict it."""
+        if len(self.nodes) == 1:
+            return Doubt(HoldKind.SINGLE_NODE, tuple(self.nodes), f"all games were played on {self.nodes[0]}")
+        for node in self.nodes:
+            if sum(self._other_scores[node]) < min(MIN_GROUPS, sum(self._scores[node]) // GROUPS_PER_CONFIRMING_GROUP):
+                return Doubt(HoldKind.SINGLE_NODE, (node,), f"almost all games were played on {node}")
+        return None
 
     def sum_results_without(self, node: str) -> NodeResults:
         return sum_node_results(results for name, results in self._results.items() if name != node)

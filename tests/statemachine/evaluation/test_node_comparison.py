@@ -135,3 +135,12 @@ def test_in_random_clusters_only_the_bad_node_is_excluded_from_either_side():
         swapped_results = {node: results.swap_players() for node, results in results_by_node.items()}
         assert NodeComparison(results_by_node).find_node_to_exclude().node == "bad"
         assert NodeComparison(swapped_results).find_node_to_exclude().node == "bad"
+
+
+@pytest.mark.parametrize(
+    ("first_pairs", "second_pairs", "is_in_doubt"), [(90, 1, True), (90, 7, True), (90, 8, False), (22, 5, False)]
+)
+def test_a_second_opinion_has_a_minimum_size(first_pairs: int, second_pairs: int, is_in_doubt: bool):
+    comparison = NodeComparison({"n1": build_results(first_pairs, 0), "n2": build_results(second_pairs, 0)})
+    doubt = comparison.find_doubt(decide_by_lead)
+    assert (doubt and (doubt.kind, doubt.nodes)) == ((HoldKind.SINGLE_NODE, ("n1",)) if is_in_doubt else None)
