@@ -27,10 +27,10 @@ CLOCK_RESOLUTION_MS = 500
 #: Stands for the cluster clock in a set of tables.
 CLOCK = "clock"
 
-_SETTING_TABLES = ("settings", "branches", "config_controls")
+_SETTING_TABLES = ("settings", "branches", "config_controls", "sizes")
 _SETTING_ATTRIBUTES = (
     *("timing", "limits", "retention", "artifact_rules", "autoscaling", "rentals", "schedule", "billing"),
-    *("paused_configs", "_keyed", "_group_cache"),
+    *("paused_configs", "stored_configs", "_keyed", "_group_cache"),
 )
 #: The tables from which each attribute of `State` is derived. An attribute that is missing can change with every entry.
 STATE_SOURCES: Mapping[str, tuple[str, ...]] = {

@@ -21,7 +21,7 @@ from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
-from statemachine.schema.configs import ConfigControl
+from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.gauntlets import Gauntlet
@@ -33,11 +33,13 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, Work, WorkStatus
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
@@ -89,6 +91,10 @@ class State:
         self.paused_configs: set[str] = set()
         self.tombstones = cast(dict[str, Tombstone], self.tables["tombstones"])
         self.training_lines = cast(dict[str, TrainingLines], self.tables["training_lines"])
+        self.timings = cast(dict[str, PipelineTimings], self.tables["timings"])
+        self.sizes = cast(dict[str, ConfigSizes], self.tables["sizes"])
+        #: The configs and running branches as users have set them, without pauses and automatic sizes.
+        self.stored_configs: dict[str, GameConfig] = {}
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
         self.copies = SnapshotTableCopies()
@@ -229,8 +235,8 @@ class State:
             elif name == "branches":
                 for branch in self.branches.values():
                     self.refresh_branch_settings(branch)
-        for key in self.config_controls:
-            self.refresh_pause(key)
+        for key in (*self.config_controls, *self.sizes):
+            self.refresh_config(key)
         self.cluster = cast(Cluster, self.tables["cluster"][CLUSTER_KEY])
         self.copies.copy_large_tables(self.tables)
         self._rebuild_deadline_queue()
@@ -289,13 +295,18 @@ class State:
             self.billing = value
         else:
             key = name.removeprefix("config/")
-            self._keyed[name] = self._apply_pause(key, key, value) if isinstance(value, GameConfig) else value
+            self._keyed[name] = (
+                self._put_config_into_effect(key, key, value) if isinstance(value, GameConfig) else value
+            )
             self._group_cache = {}
             for branch in self.index.branches.get(key, {}).values():
                 self.refresh_branch_settings(branch)
 
-    def _apply_pause(self, key: str, root: str, config: GameConfig) -> GameConfig:
-        """Return the settings in effect for the config or branch `key`, which are disabled while `root` is paused."""
+    def _put_config_into_effect(self, key: str, root: str, config: GameConfig) -> GameConfig:
+        """Return the settings in effect for the config or branch `key`. They are disabled while `root` is paused."""
+        self.stored_configs[key] = config
+        row = self.sizes.get(self.find_owner_of_sizes(key))
+        config = apply_sizes(config, row.sizes if row is not None else None)
         control = self.config_controls.get(root)
         if control is None or not control.paused:
             self.paused_configs.discard(key)
@@ -303,10 +314,20 @@ class State:
         self.paused_configs.add(key)
         return replace(config, enabled=False)
 
-    def refresh_pause(self, key: str) -> None:
-        """Put the pause or resumption of a config into effect."""
+    def find_owner_of_sizes(self, key: str) -> str:
+        """Return the config whose automatic sizes apply. A branch has those of its parent, for a fair comparison."""
+        branch = self.branches.get(key)
+        if branch is None or branch.spec.anew:
+            return key
+        parent = self.stored_configs.get(branch.spec.parent)
+        return branch.spec.parent if parent is not None and parent.training.is_independent else key
+
+    def refresh_config(self, key: str) -> None:
+        """Put the pause, the resumption or the new sizes of a config or branch into effect."""
         if (setting := self.settings.get(f"config/{key}")) is not None:
             self.apply_setting(setting.name, setting.value)
+        elif (branch := self.branches.get(key)) is not None:
+            self.refresh_branch_settings(branch)
 
     def refresh_branch_settings(self, branch: Branch) -> None:
         """Recompute a branch's settings, which exist only while the branch is running."""
@@ -323,14 +344,17 @@ class State:
         if branch.growth:
             size = branch.growth.larger
             config = branch_settings.build_growth_attempt_config(config, size.channels, size.blocks)
-        self._keyed[name] = self._apply_pause(branch.branch, parent, config)
+        self._keyed[name] = self._put_config_into_effect(branch.branch, parent, config)
 
     def remove_branch_settings(self, key: str) -> None:
         self._keyed.pop(f"config/{key}", None)
+        self.stored_configs.pop(key, None)
         self.paused_configs.discard(key)
         self._group_cache = {}
 
     def remove_setting(self, name: str) -> None:
         del self._keyed[name]
+        if name.startswith("config/"):
+            del self.stored_configs[name.removeprefix("config/")]
         self.paused_configs.discard(name.removeprefix("config/"))
         self._group_cache = {}

@@ -21,7 +21,7 @@ from statemachine.schema.branches import Branch
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.cluster import CLUSTER_KEY, Cluster, Event, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
-from statemachine.schema.configs import ConfigControl
+from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.gauntlets import Gauntlet
@@ -33,6 +33,7 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
@@ -141,13 +142,16 @@ class Txn:
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.update_indexes = self._apply_setting
         self.config_controls: TransactionTable[ConfigControl] = TransactionTable(self, "config_controls", "config")
-        self.config_controls.update_indexes = self._refresh_pause
+        self.config_controls.update_indexes = self._refresh_config
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")
         self.tokens: TransactionTable[Token] = TransactionTable(self, "tokens", "token")
         self.searches: TransactionTable[Search] = TransactionTable(self, "searches", "search")
         self.option_searches: TransactionTable[OptionSearch] = TransactionTable(self, "option_searches", "search")
         self.tombstones: TransactionTable[Tombstone] = TransactionTable(self, "tombstones", "tombstone")
         self.training_lines: TransactionTable[TrainingLines] = TransactionTable(self, "training_lines", "config")
+        self.timings: TransactionTable[PipelineTimings] = TransactionTable(self, "timings", "config")
+        self.sizes: TransactionTable[ConfigSizes] = TransactionTable(self, "sizes", "config")
+        self.sizes.update_indexes = self._refresh_config
         self.voters: TransactionTable[Voters] = TransactionTable(self, "voters", "list of voters")
 
     def begin(self, index: int, cluster: Cluster) -> None:
@@ -235,8 +239,8 @@ class Txn:
             self.state.apply_setting(key, row.value)
         return False
 
-    def _refresh_pause(self, key: str, old: ConfigControl | None, row: ConfigControl | None) -> bool:
-        self.state.refresh_pause(key)
+    def _refresh_config(self, key: str, old: Struct | None, row: Struct | None) -> bool:
+        self.state.refresh_config(key)
         return False
 
     def _refresh_branch_settings(self, key: str, old: Branch | None, row: Branch | None) -> bool:

@@ -139,6 +139,8 @@ class ReasonCode(TextEnum):
     CANCELLED = "cancelled"
     #: The opponent of the gating match failed to play against itself.
     CALIBRATION_FAILED = "calibration_failed"
+    #: The candidate scored at least three standard errors below a model that is as strong as its opponent.
+    CLEAR_LOSS = "clear_loss"
 
 
 class NotReadyCode(TextEnum):
@@ -331,8 +333,8 @@ class MatchResult(Value, frozen=True):
 class Evidence(Value, frozen=True):
     """The statistics on which the decision to promote or reject a model was based."""
 
-    #: One of "gauntlet", "initial", "operator" or "ungated". It is "validation" for a model that failed validation, and
-    #: "line" for a model that belongs to a line of training that its config has left.
+    #: One of "gauntlet", "initial", "operator" or "ungated". It is "validation" for a model that failed validation,
+    #: "line" for a model that has left the line of training, and "skipped" for a model that a newer one has overtaken.
     kind: Short
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     games: Count = 0
@@ -345,6 +347,25 @@ class Evidence(Value, frozen=True):
     #: The ratio at which the model is accepted, in the same unit.
     upper_milli: int = 0
     note: Text = ""
+
+
+class Sizes(Value, frozen=True):
+    """The sizes that the leader has chosen for a config. With a value of 0, the config's own setting applies."""
+
+    #: The target duration of a self-play job.
+    job_ms: Natural = 0
+    #: Number of new games that start a training job.
+    games_between: Count = 0
+    #: Number of games beyond `games_between` that may be waiting for training or be in running jobs.
+    lead_games: Count = 0
+    #: The optimizer steps per game, as a percentage of the config's own setting.
+    steps_percent: Annotated[int, Meta(ge=1, le=100)] = 100
+    #: Number of groups per evaluation item.
+    groups_per_job: Count = 0
+    #: Number of concurrent self-play jobs whose games training can use, or 0 if no limit is known.
+    usable_jobs: Count = 0
+    #: Whether training needs all GPUs that can run self-play, so that the two take turns.
+    takes_turns: bool = False
 
 
 class JobProgress(Value, frozen=True):

@@ -35,6 +35,7 @@ ALERT_KINDS: Mapping[str, str] = {
     "rolled_back": "A new champion lost to its predecessor, which was restored.",
     "strength_falling": "A champion's rating has fallen well below its peak of the last 24 hours.",
     "regression": "A champion that was promoted without a gating match is clearly weaker than an earlier champion.",
+    "collapse": "A trained model cannot play, or has clearly lost against the champion.",
     "not_learning": "The models of a config no longer improve.",
     "worse_than_guessing": "The models of a config predict worse than a constant prediction.",
     "unknown_machines": "The provider lists machines under this cluster's names that are not in the inventory.",

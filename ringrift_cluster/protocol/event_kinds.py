@@ -58,6 +58,8 @@ KINDS: Mapping[str, str] = {
     "ModelKept": "A model was protected from deletion.",
     "ModelReleased": "A model's protection from deletion was removed.",
     "CandidateRejected": "A candidate model lost its gating match or failed its baseline check.",
+    "CandidateSkipped": "A candidate model gets no gating match, because a newer model has overtaken it.",
+    "TrainingCollapsed": "A trained model cannot play or has clearly lost, so self-play returned to the champion.",
     "CandidateNotTested": "A gating match could not be played. The model remains a candidate.",
     "GauntletStarted": "A gating match started.",
     "GauntletResumed": "An inconclusive gating match was resumed.",

@@ -176,6 +176,8 @@ class ModelRow(Struct, frozen=True, kw_only=True):
     gating: GatingSummary | None
     #: The first line of the note on the decision, or of the reason why a candidate could not be tested.
     note: str
+    #: Whether a newer model overtook the model before it had a verdict. Its `status` is then `rejected`.
+    skipped: bool = False
 
 
 class ModelTable(Struct, frozen=True):

@@ -5,7 +5,7 @@ jobs. A job is counted only if the same number of jobs shared its GPU when it st
 
 If an item's `games` parameter is `auto`, the number is chosen when the item is assigned to a node or worker: the number
 of games that the device can play in the config's target job duration. A retry on another device may get a different
-number.
+number. `job_sizes` chooses the number for a config whose stages are independent.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from statemachine.accounting import job_sizes
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed, speed_key
@@ -75,14 +76,17 @@ def median_games_per_hour(row: Speed | None) -> int:
     return median_high(row.games_per_hour) if row else 0
 
 
-def choose_games_per_job(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
+def choose_games_per_job(txn: Txn, item: Work, device: str, sharers: int) -> int | UnsetType:
     """Return the number of games for a job that is about to be assigned, or UNSET if the item specifies the number."""
+    spec = item.spec
     if spec.params.get("games") != AUTO or not txn.cluster.supports(SPEED_MEASUREMENT):
         return UNSET
     config = txn.state.config(spec.config)
     if config is None:
         return DEFAULT_GAMES
     selfplay = config.selfplay
+    if config.training.is_independent and spec.work_type == "selfplay":
+        return job_sizes.choose_job_games(txn.state, spec.config, config, device, item.seq)
     if not selfplay.job_ms:
         return selfplay.games_per_job
     shared_speed = txn.speeds.get(speed_key(spec.work_type, spec.config, device, sharers))
@@ -107,7 +111,8 @@ def _target_job_duration_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> i
 def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     """Record the speed of a job that has just finished."""
     duration_ms = txn.now_ms - job.started_at_ms
-    if not (games and job.started_at_ms and duration_ms and txn.state.config(job.config)):
+    config = txn.state.config(job.config)
+    if not (games and job.started_at_ms and duration_ms and config):
         return
     sharer_count = job.sharers or 1
     if not txn.cluster.supports(SPEED_MEASUREMENT):
@@ -115,6 +120,10 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     if count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job) != sharer_count:
         return
     device = job_device_name(txn.state, job.peer, job.gpus, job.claim)
+    if config.training.is_independent and job.work_type == "selfplay":
+        duration_ms = job_sizes.estimate_playing_ms(txn.state, job.config, config, device, duration_ms)
+        if not duration_ms:
+            return
     key = speed_key(job.work_type, job.config, device, sharer_count)
     speed = games * HOUR_MS // duration_ms
     row = txn.speeds.get(key)

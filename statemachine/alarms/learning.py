@@ -12,8 +12,10 @@ from functools import lru_cache
 from itertools import islice, pairwise
 
 from statemachine.accounting.pause_limits import has_trained_last_generation
+from statemachine.alarms.error_lines import summarize_error
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.regressions import check_ungated_champions_for_regression
+from statemachine.models.rejections import was_skipped
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -59,6 +61,7 @@ def poor_training_progress_alarms(state: State) -> Iterator[Alarm]:
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
     yield from _champion_regression_alarms(state, enabled)
+    yield from _collapse_alarms(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
@@ -82,6 +85,23 @@ def _champion_regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm
             f"run `ringrift-node models rollback {key} g{reference.generation} --reason regression`"
         )
         yield Alarm.of("regression", len(regressed), text, advice, work_type="training")
+
+
+def _collapse_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
+    rows = (state.training_lines[key] for key in keys if key in state.training_lines)
+    collapses = [(row.config, row.collapse) for row in rows if row.collapse is not None]
+    if collapses:
+        key, collapse = collapses[0]
+        name = f"g{state.models[collapse.model].generation}"
+        text = f"{_format_config_count(len(collapses), 'has', 'have')} a model that collapsed; {name} of {key}"
+        remedy = "lower the learning rate"
+        if state.keeps_training_state(key):
+            remedy += ", and remove the damaged training states with `ringrift-node artifacts remove`"
+        advice = (
+            f": {summarize_error(collapse.reason)}; the champion plays all games until a later model finishes a gating "
+            f"match without a clear loss; see `ringrift-node models show {key} {name}`; if this recurs, {remedy}"
+        )
+        yield Alarm.of("collapse", len(collapses), text, advice, work_type="training")
 
 
 def _format_config_count(count: int, singular: str, plural: str) -> str:
@@ -127,9 +147,8 @@ def _find_losses_worse_than_guessing(state: State, config: str) -> tuple[str, st
 
 def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
-    decided_models = (
-        model for model in _iterate_models_newest_first(state, config) if model.status is not ModelStatus.CANDIDATE
-    )
+    models = _iterate_models_newest_first(state, config)
+    decided_models = (model for model in models if model.status is not ModelStatus.CANDIDATE and not was_skipped(model))
     rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
     if len(rejections) == REJECTED_IN_A_ROW and all(rejections):
         text = (

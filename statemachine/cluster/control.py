@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine.accounting import prices
+from statemachine.accounting.initial_sizes import record_initial_sizes
 from statemachine.cluster import pinned_versions, tombstones
 from statemachine.cluster.active_time import update_active_time_of_all_configs
 from statemachine.cluster.stage_needs import update_needs_of_unfinished_items
@@ -92,6 +93,7 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
         return {"version": version}
     pinned_versions.refuse_removal_of_pinned_version(txn.state, cmd.name, value)
     update_needs_of_unfinished_items(txn, cmd.name, value)
+    record_initial_sizes(txn, cmd.name, value)
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
     prices.update_histories_after_setting_change(txn, cmd.name, value)
     fields = (

@@ -1,4 +1,4 @@
-"""Commands that pause, resume, limit and change a game config."""
+"""Commands that pause, resume, limit, change and resize a game config."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import CONFIG_CONTROLS
-from statemachine.types import Id, Scope, Short, TextEnum
+from statemachine.feature_levels import CONFIG_CONTROLS, INDEPENDENT_STAGES
+from statemachine.types import Id, Scope, Short, Sizes, TextEnum
 
 #: The largest amount of a limit. A cost limit of this size still fits a 64-bit integer when it is stored.
 MAX_LIMIT = 10**12
@@ -86,3 +86,14 @@ class ChangeConfig(BaseCommand, frozen=True, tag="config.change"):
     overrides: Annotated[dict[str, str], Meta(max_length=1024)] | None = None
     limits: NewLimits = ()
     by: Short = ""
+
+
+class ResizeConfig(BaseCommand, frozen=True, tag="config.resize"):
+    """Store the sizes of a config or branch. They apply to its automatic sizes, and leave its setting unchanged."""
+
+    required_level = INDEPENDENT_STAGES
+    required_scope = Scope.ADMIN
+    feature = None
+
+    config: Id
+    sizes: Sizes

@@ -7,7 +7,13 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, BASELINE_CHECKS, MODEL_REPRODUCTION, RECORDED_RATINGS
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    BASELINE_CHECKS,
+    INDEPENDENT_STAGES,
+    MODEL_REPRODUCTION,
+    RECORDED_RATINGS,
+)
 from statemachine.types import Digest, Evidence, Id, Natural, Scope, Short, Text, WorkId
 
 
@@ -21,6 +27,17 @@ class RefuseModel(BaseCommand, frozen=True, tag="model.refuse"):
     config: Id
     model: Digest
     reason: Text
+
+
+class SkipCandidate(BaseCommand, frozen=True, tag="model.skip"):
+    """Withdraw a candidate model from gating without a verdict, because a newer model has overtaken it."""
+
+    required_level = INDEPENDENT_STAGES
+    required_scope = Scope.ADMIN
+    feature = None
+
+    config: Id
+    model: Digest
 
 
 class PromoteModel(BaseCommand, frozen=True, tag="model.promote"):

@@ -126,6 +126,8 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
         txn.champion_periods,
         txn.config_controls,
         txn.training_lines,
+        txn.timings,
+        txn.sizes,
         txn.totals,
         txn.paces,
         txn.speeds,

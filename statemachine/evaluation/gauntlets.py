@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2, ResumeGauntlet, StartGauntlet
-from statemachine.commands.origins import Creator
+from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
@@ -28,12 +28,14 @@ from statemachine.feature_levels import (
     UNPLAYABLE_TESTS,
 )
 from statemachine.generated_ids import build_regression_check_id, skip_taken_id
+from statemachine.models import collapses
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
     record_gauntlet_that_failed_to_run,
 )
 from statemachine.models.rejections import reject_candidate
+from statemachine.origins import get_test_origin
 from statemachine.reasons import build_reason_code_field
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
@@ -41,7 +43,7 @@ from statemachine.state import State
 from statemachine.tallies import sum_histograms, sum_tallies, swap_player_sides, total_games, wins_draws_losses
 from statemachine.transitions import handles
 from statemachine.txn import Txn
-from statemachine.types import Evidence, MatchResult
+from statemachine.types import Evidence, MatchResult, ReasonCode
 
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
 #: Verdicts that are not based on game results.
@@ -152,6 +154,8 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
     elif _is_played_against_champion(txn.state, gauntlet):
         _apply_verdict_to_candidate(txn, gauntlet, verdict, cmd.evidence)
+        if verdict not in UNDECIDED and get_test_origin(gauntlet).purpose is Purpose.GATING:
+            _start_or_end_collapse(txn, txn.gauntlets.require(cmd.gauntlet))
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
 
@@ -178,6 +182,16 @@ def _apply_verdict_to_candidate(txn: Txn, gauntlet: Gauntlet, verdict: GauntletS
                 txn, won=won, drawn=drawn, lost=lost, games=games, opponent=spec.opponent[:12]
             )
             reject_candidate(txn, spec.candidate, replace(evidence, note=score))
+
+
+def _start_or_end_collapse(txn: Txn, gauntlet: Gauntlet) -> None:
+    spec = gauntlet.spec
+    if gauntlet.reason_code is not ReasonCode.CLEAR_LOSS:
+        collapses.end_collapse_before(txn, spec.candidate)
+        return
+    won, drawn, lost = wins_draws_losses(gauntlet.tally)
+    reason = f"the model won {won}, drew {drawn} and lost {lost} games against the champion"
+    collapses.record_collapse(txn, spec.candidate, participant_model_digest(spec.opponent), reason, has_played=True)
 
 
 @handles(ResumeGauntlet)

@@ -19,6 +19,8 @@ from statemachine.evaluation.elo import expected_score
 from statemachine.tallies import total_games
 from statemachine.types import Tally
 
+CLEAR_LOSS_STANDARD_ERRORS = 3
+
 
 class ScoreSample(Struct, frozen=True):
     """One side's results, per game group (one opening with all seat rotations) or per game."""
@@ -40,6 +42,16 @@ class ScoreSample(Struct, frozen=True):
     def mean(self) -> float:
         """The mean score, or 0.5 if the sample is empty."""
         return sum(share * count for share, count in self.scores) / self.count if self.count else 0.5
+
+    @property
+    def is_clear_loss(self) -> bool:
+        """Whether the mean score is three standard errors below that of an equally strong side."""
+        if not self.count:
+            return False
+        expected = self.expected_score(0.0)
+        # The variance is taken around the expected score, because a side that loses every game has no variance.
+        variance = sum(count * (share - expected) ** 2 for share, count in self.scores) / self.count
+        return bool(expected - self.mean > CLEAR_LOSS_STANDARD_ERRORS * (variance / self.count + self.doubt) ** 0.5)
 
     def flip_to_opponent_perspective(self) -> ScoreSample:
         """Return the same results from the opponent's perspective."""

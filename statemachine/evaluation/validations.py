@@ -7,11 +7,12 @@ therefore remains a candidate and is validated again until the results of other 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import NamedTuple
 
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, is_initial_champion
+from statemachine.models.rejections import was_skipped
 from statemachine.schema.models import ModelStatus
 from statemachine.state import State
 
@@ -31,8 +32,9 @@ def iter_candidates_with_failed_evaluation(
 
     The search examines at most `limit` models and stops at the first model that has a verdict.
     """
-    for _, digest in islice(reversed(state.index.models.get(config, ())), limit):
-        model = state.models[digest]
+    models = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
+    for model in islice(filterfalse(was_skipped, models), limit):
+        digest = model.digest
         if is_initial_champion(model):
             continue
         if model.status is not ModelStatus.CANDIDATE:

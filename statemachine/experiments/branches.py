@@ -100,6 +100,7 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
     training_line.start_branch_line(txn, key, champion)
+    training_line.inherit_head_of_parent(txn, key, parent)
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 

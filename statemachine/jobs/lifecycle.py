@@ -26,7 +26,7 @@ from statemachine.commands.jobs import (
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
-from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, start_failures
+from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, start_failures, timings
 from statemachine.models import training_line
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -241,6 +241,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if cmd.outputs:
         training_line.record_training_result(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
+    timings.record_job_timing(txn, work, finished_job)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)

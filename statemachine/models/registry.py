@@ -3,6 +3,8 @@
     model      candidate -> champion -> former -> champion (rollback)
                candidate -> rejected -> champion (by a later gauntlet, or by an operator who gives a reason)
 
+A candidate that is skipped also becomes `rejected`.
+
 A promotion specifies its evidence and the champion that the model was tested against. It is refused if either differs
 from the cluster state. From feature level 2 on, a rejected model can also be promoted.
 """
@@ -14,7 +16,7 @@ from msgspec.structs import replace
 
 from statemachine.accounting.usage import config_totals
 from statemachine.champions.periods import record_champion
-from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
+from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
@@ -22,7 +24,8 @@ from statemachine.feature_levels import (
     PROMOTION_OF_REJECTED_MODELS,
     UNGATED_PROMOTION,
 )
-from statemachine.models import training_line
+from statemachine.models import collapses, training_line
+from statemachine.models.rejections import SKIPPED
 from statemachine.origins import get_model_origin
 from statemachine.schema.champions import PROMOTION_CAUSES, PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -31,7 +34,7 @@ from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.transitions import handles
 from statemachine.txn import Txn
-from statemachine.types import Evidence
+from statemachine.types import Evidence, ReasonCode
 
 
 def participant_model_digest(participant: str) -> str:
@@ -123,6 +126,7 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
     cause = cause or PROMOTION_CAUSES[cmd.evidence.kind]
     record_champion(txn, cmd.config, cmd.model, cause, cmd.evidence.note)
     training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
+    collapses.trust_new_champion(txn, cmd.config, cmd.model)
     if champion:
         txn.totals.put(cmd.config, replace(totals, promotions=totals.promotions + 1))
     txn.emit(
@@ -229,7 +233,11 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = Period
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)
     training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
+    collapses.trust_new_champion(txn, cmd.config, cmd.model)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
+    test = txn.gauntlets.get(txn.origin.group) if txn.origin else None
+    if test is not None and test.reason_code is ReasonCode.CLEAR_LOSS:
+        collapses.record_collapse(txn, champion, cmd.model, cmd.reason, has_played=True)
     return {"model": cmd.model, "previous": champion}
 
 
@@ -255,6 +263,20 @@ def reject_after_baseline_check(txn: Txn, cmd: RefuseModel) -> bool:
     txn.models.change(cmd.model, status=ModelStatus.REJECTED, evidence=Evidence(kind="validation", note=cmd.reason))
     detail = {"config": model.config, "generation": str(model.generation), "reason": cmd.reason[:256]}
     txn.emit("CandidateRejected", cmd.model, **detail)
+    champion = txn.state.index.champions.get(cmd.config, "")
+    collapses.record_collapse(txn, cmd.model, champion, cmd.reason, has_played=False)
+    return True
+
+
+@handles(SkipCandidate)
+def skip_candidate(txn: Txn, cmd: SkipCandidate) -> bool:
+    """Withdraw a candidate model from gating. Return False if it is no longer a candidate, or is playing a match."""
+    model = _require_model_in_config(txn, cmd.model, cmd.config)
+    tests = (txn.gauntlets.require(name) for name in txn.state.index.tests.get(cmd.model, ()))
+    if model.status is not ModelStatus.CANDIDATE or any(test.status is GauntletStatus.RUNNING for test in tests):
+        return False
+    txn.models.change(cmd.model, status=ModelStatus.REJECTED, evidence=SKIPPED)
+    txn.emit("CandidateSkipped", cmd.model, config=cmd.config, generation=str(model.generation))
     return True
 
 

@@ -1,11 +1,18 @@
-"""Rejects a candidate model."""
+"""Ends the candidacy of a model, with a rejection or by skipping its gating match."""
 
 from __future__ import annotations
 
 from statemachine.feature_levels import EVENT_DETAILS
-from statemachine.schema.models import ModelStatus
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.txn import Txn
 from statemachine.types import Evidence
+
+#: A skipped model has the status `rejected`, which every release can read, but no verdict counts against it.
+SKIPPED = Evidence(kind="skipped", note="skipped, because a newer model has overtaken it")
+
+
+def was_skipped(model: Model) -> bool:
+    return model.status is ModelStatus.REJECTED and model.evidence is not None and model.evidence.kind == SKIPPED.kind
 
 
 def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:

@@ -5,14 +5,16 @@ Only these events change a config's line:
 
     a training job of the pipeline completes   its state and its model become steps, if the job started from the head
     the first champion is promoted             a line starts with that model
-    a branch starts or restarts                the branch's line starts with the model that the branch inherits
+    a branch starts or restarts                the branch's line starts with the models that the branch inherits
     an imported model or a branch is promoted  a new line starts with that model, and the previous line is kept
     one of those promotions is rolled back     the previous line becomes the current line again
+    a model of the line collapses              a trainer without state returns to the champion; see `collapses`
     files are recovered after a restore        the pipeline's models and states regain their places
 
 A trainer with state ignores all other verdicts, because for some engines the state is the network itself. A trainer
 without state follows the champion: its head skips the models that proved weaker, and its line loses the descendants of
-a champion that an operator or the regression check has replaced.
+a champion that an operator or the regression check has replaced. If the config's stages are independent, only a
+collapse or an operator takes such a trainer back, and its head avoids models that may be unable to play.
 
 The result of any other item is registered and leaves the line alone, whatever its ID is.
 """
@@ -20,6 +22,7 @@ The result of any other item is registered and leaves the line alone, whatever i
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -27,11 +30,12 @@ from statemachine.commands.origins import Creator, Purpose
 from statemachine.earlier_levels import training_lines as earlier_lines
 from statemachine.feature_levels import TRAINING_LINES
 from statemachine.models.baseline_checks import find_failed_validation_item
+from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.lineage import get_training_state_digest
 from statemachine.models.names import format_model_name
 from statemachine.models.networks import iter_model_and_ancestors
-from statemachine.models.rejections import reject_candidate
-from statemachine.origins import get_artifact_origin, get_model_origin, has_purpose
+from statemachine.models.rejections import reject_candidate, was_skipped
+from statemachine.origins import get_artifact_origin, get_model_origin, has_purpose, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.champions import ROLLBACK_CAUSES, PeriodCause
 from statemachine.schema.jobs import Job
@@ -114,8 +118,12 @@ def _choose_model_not_weaker_than_champion(state: State, key: str) -> str:
     """
     champion = state.models.get(state.index.champions.get(key, ""))
     newest_model = ""
+    doubtful_models = _collect_models_that_may_not_play(state, key)
     for step in next(iter(get_training_lines(state, key)), ()):
         if step.model not in state.artifacts or is_artifact_unavailable(state, step.model):
+            continue
+        if step.model in doubtful_models:
+            newest_model = newest_model or step.model
             continue
         model = state.models.get(step.model)
         if model is None or champion is None or model is champion or not _is_weaker(state, key, model, champion):
@@ -124,7 +132,25 @@ def _choose_model_not_weaker_than_champion(state: State, key: str) -> str:
     return newest_model
 
 
+def _collect_models_that_may_not_play(state: State, key: str) -> set[str]:
+    """Return the models after the newest one that has played, if a gating match of one of them has failed to run.
+
+    Without a baseline check, a broken model looks like a broken evaluation program, so nothing is discarded.
+    """
+    config = state.config(key)
+    if config is None or not config.training.is_independent or config.gate.baselines:
+        return set()
+    newer_models = list_models_after(state, key, state.index.champions.get(key, ""))
+    models = list(takewhile(lambda model: not has_played_gating_games(state, model.digest), newer_models))
+    return {model.digest for model in models} if any(model.failed_tests for model in models) else set()
+
+
 def _is_weaker(state: State, key: str, model: Model, champion: Model) -> bool:
+    if _is_independent(state, key):
+        # The line can have such a model from the time before the config's stages became independent.
+        tests = (state.gauntlets[name] for name in state.index.tests.get(model.digest, ()))
+        has_clearly_lost = any(test.reason_code is ReasonCode.CLEAR_LOSS and is_pipeline_test(test) for test in tests)
+        return has_clearly_lost or (model.evidence is not None and model.evidence.kind == "validation")
     if model.status is ModelStatus.FORMER and model.seq > champion.seq:
         return True  # The model was rolled back.
     if model.evidence is not None and model.evidence.kind == "validation":
@@ -133,8 +159,13 @@ def _is_weaker(state: State, key: str, model: Model, champion: Model) -> bool:
     if won or drawn or lost:
         return won < lost
     # A model that lost to an earlier champion is assumed to be weaker, and one that failed validation may be invalid.
-    has_lost = model.status is ModelStatus.REJECTED and model.evidence != OFF_LINE
+    has_lost = model.status is ModelStatus.REJECTED and model.evidence != OFF_LINE and not was_skipped(model)
     return has_lost or find_failed_validation_item(state, key, model.digest) is not None
+
+
+def _is_independent(state: State, key: str) -> bool:
+    config = state.config(key)
+    return config is not None and config.training.is_independent
 
 
 def _sum_gating_games(state: State, key: str, model: Model, champion: Model) -> tuple[Tally, ...]:
@@ -170,6 +201,14 @@ def _get_input_state(training: Work) -> str:
 
 def _has_model(line: Line, digest: str) -> bool:
     return any(step.model == digest for step in line)
+
+
+def list_models_after(state: State, key: str, champion_digest: str) -> list[Model]:
+    """Return the models of a config's current line that are newer than a champion, newest first."""
+    champion = state.models.get(champion_digest)
+    digests = dict.fromkeys(step.model for step in next(iter(_get_stored_lines(state, key)), ()))
+    models = (state.models[digest] for digest in digests if digest in state.models)
+    return [model for model in models if champion is not None and model.seq > champion.seq]
 
 
 def find_first_model_of_line(state: State, key: str, digest: str) -> str:
@@ -260,8 +299,22 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
         leaves_line = is_chosen and not _has_model(own_line, replaced) and not _have_states_expired(state, own_line)
         if leaves_line or follows_champion:
             _change_line(txn, key, (own_line, *(line for line in lines if line is not own_line)))
-    if is_chosen and not _trains_with_state(state, key):
+    is_by_regression_check = txn.origin and txn.origin.purpose is Purpose.REGRESSION_CHECK
+    keeps_descendants = _trains_with_state(state, key) or (is_by_regression_check and _is_independent(state, key))
+    if is_chosen and not keeps_descendants:
         _drop_descendants(txn, key, replaced, champion)
+
+
+def return_to_champion(txn: Txn, key: str, champion: str) -> bool:
+    """Drop the models after the champion from a config's line. Return False if its trainer has a state."""
+    if _trains_with_state(txn.state, key):
+        return False
+    line, *replaced_lines = _get_stored_lines(txn.state, key)
+    newer_digests = {model.digest for model in list_models_after(txn.state, key, champion)}
+    # The first step stays, because it identifies the line.
+    steps = (step for step in line[:-1] if step.model not in newer_digests)
+    _store_lines(txn, key, ((*steps, line[-1]), *replaced_lines))
+    return True
 
 
 def _find_line_of_champion(state: State, key: str, champion: str) -> Line | None:
@@ -338,6 +391,15 @@ def start_branch_line(txn: Txn, branch: str, digest: str) -> None:
     if substitute is not None and substitute.state != first_step.state:
         line = (first_step, LineStep(digest, substitute.state))
     _store_lines(txn, branch, (line,), changed_seq=seq)
+    txn.training_lines.change(branch, collapse=None)
+
+
+def inherit_head_of_parent(txn: Txn, branch: str, parent: str) -> None:
+    """Let a new branch start where its parent continues. The champion lags behind, so the parent would have a lead."""
+    head = find_head(txn.state, parent) if _is_independent(txn.state, parent) else None
+    line = next(iter(_get_stored_lines(txn.state, branch)), ())
+    if head is not None and line and not head.state and not _has_model(line, head.model):
+        _store_lines(txn, branch, ((LineStep(head.model, "", txn.next_seq()), *line),))
 
 
 def undo_branch_promotion(txn: Txn, key: str, promoted: str) -> None:

@@ -31,6 +31,8 @@
     config_controls  config              ConfigControl       operators, the controller of pause limits
     tombstones  group/name               Tombstone           the deletion of a config or template
     training_lines  config               TrainingLines       completed training jobs, changes of a champion
+    timings     config                   PipelineTimings     completed jobs of the pipeline
+    sizes       config                   ConfigSizes         the sizing controller
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -49,6 +51,7 @@ from statemachine.feature_levels import (
     CHAMPION_PERIODS,
     CONFIG_CONTROLS,
     EXPERIMENT_BRANCHES,
+    INDEPENDENT_STAGES,
     MATCH_PLANS,
     MODEL_LINEAGE,
     OPTION_SEARCHES,
@@ -66,7 +69,7 @@ from statemachine.schema.branches import Branch
 from statemachine.schema.champions import ChampionPeriod, champion_period_key
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
-from statemachine.schema.configs import ConfigControl
+from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
 from statemachine.schema.gauntlets import Gauntlet
@@ -78,6 +81,7 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
@@ -120,6 +124,8 @@ TABLES: dict[str, type[Struct]] = {
     "config_controls": ConfigControl,
     "tombstones": Tombstone,
     "training_lines": TrainingLines,
+    "timings": PipelineTimings,
+    "sizes": ConfigSizes,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -138,6 +144,8 @@ TABLE_LEVELS: dict[str, int] = {
     "config_controls": CONFIG_CONTROLS,
     "tombstones": RESOURCE_DELETION,
     "training_lines": TRAINING_LINES,
+    "timings": INDEPENDENT_STAGES,
+    "sizes": INDEPENDENT_STAGES,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -172,4 +180,6 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "config_controls": attrgetter("config"),
     "tombstones": attrgetter("resource"),
     "training_lines": attrgetter("config"),
+    "timings": attrgetter("config"),
+    "sizes": attrgetter("config"),
 }

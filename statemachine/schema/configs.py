@@ -1,10 +1,11 @@
-"""The row type for what operators have decided about a config apart from its setting: pauses, limits and overrides."""
+"""Row types for the decisions about a config apart from its setting: pauses, limits, overrides and sizes."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
 from statemachine.commands.configs import LimitKind
+from statemachine.types import Sizes
 
 
 class PauseLimit(Struct, frozen=True, gc=False):
@@ -36,3 +37,13 @@ class ConfigControl(Struct, frozen=True, gc=False):
     overrides: dict[str, str] = {}
     #: The latest version of the setting that is known to differ from the project's only by `overrides`, or 0.
     tracked_version: int = 0
+
+
+class ConfigSizes(Struct, frozen=True, gc=False):
+    """The current values of a config's automatic sizes."""
+
+    config: str
+    sizes: Sizes
+    at_ms: int
+    #: The value that a field had before a user fixed its size, by field path. Setting the size to `auto` restores it.
+    initial_values: dict[str, int] = {}

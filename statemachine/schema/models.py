@@ -6,7 +6,13 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import MODEL_REPRODUCTION, REPEATABLE_GATING, SPENDING_ACCOUNTING, TRAINING_STATES
+from statemachine.feature_levels import (
+    INDEPENDENT_STAGES,
+    MODEL_REPRODUCTION,
+    REPEATABLE_GATING,
+    SPENDING_ACCOUNTING,
+    TRAINING_STATES,
+)
 from statemachine.schema.figures import Spent
 from statemachine.types import Evidence, TextEnum
 from statemachine.versioned_structs import SinceLevel
@@ -17,11 +23,11 @@ class ModelStatus(TextEnum):
 
     #: The model is trained and awaits a gating decision.
     CANDIDATE = "candidate"
-    #: The model plays the self-play games of its config.
+    #: The model is the best of its config, as far as the gate has shown.
     CHAMPION = "champion"
     #: The model was previously the champion.
     FORMER = "former"
-    #: The model lost its gating match, or the match reached its game limit without a decision.
+    #: The model is no longer a candidate. Its evidence says whether it has lost a match, or was not tested.
     REJECTED = "rejected"
 
 
@@ -121,3 +127,5 @@ class Derivation(Struct, frozen=True, gc=False):
     window: Window | None = None
     #: The digest of the training state from which the training job started.
     state: Annotated[str | UnsetType, SinceLevel(TRAINING_STATES)] = UNSET
+    #: Whether the model belongs to a collapse of training. No training job reads the games of such a model.
+    collapsed: Annotated[bool | UnsetType, SinceLevel(INDEPENDENT_STAGES)] = UNSET

@@ -27,6 +27,14 @@ class RestoredLine(Struct, frozen=True, gc=False):
     since_seq: int
 
 
+class Collapse(Struct, frozen=True, gc=False):
+    """A model of the line that cannot play, or has clearly lost against the champion."""
+
+    model: str
+    reason: str
+    at_ms: int
+
+
 class TrainingLines(Struct, frozen=True, gc=False):
     """The lines of training of one config or branch."""
 
@@ -39,3 +47,5 @@ class TrainingLines(Struct, frozen=True, gc=False):
     lines_by_champion: dict[str, str] = {}
     #: None if the cluster has not been restored since the config got its first line.
     restored: RestoredLine | None = None
+    #: The latest collapse, until a later model has held its own against the champion, or the champion has changed.
+    collapse: Collapse | None = None

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.automatic_sizes import FIXED_SIZES, fix_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
 
 #: The parameter that gives a branch's programs the config to play. It is substituted for `{config}` in templates.
@@ -52,6 +53,8 @@ def _apply_overrides_to_config_json(config: str, changes: Mapping[str, str]) -> 
                 del params[name]
     if STEPS in changes and f"training.{STEPS_SCHEDULE}" not in changes:
         value["training"].pop(STEPS_SCHEDULE, None)
+    if FIXED_SIZES not in changes:
+        fix_sizes(value, changes)
     return msgspec.json.encode(value, order="sorted").decode()
 
 

@@ -153,7 +153,7 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     window_multiple: Annotated[int, Meta(ge=1, le=1000)] = 3
     #: Number of most recent former champions per config whose files are retained, and so are available for a rollback.
     former_models: Annotated[int, Meta(ge=1, le=10_000)] = 20
-    #: Number of most recent rejected models per config whose files are retained.
+    #: Number of most recent rejected models per config whose files are retained. As many skipped models are retained.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10
 
 

@@ -175,7 +175,8 @@ def describe_field_conflict(value: Struct) -> str:
     if isinstance(value, GameConfig):
         if value.evaluation_only and value.enabled:
             return "a config with evaluation_only has no training pipeline to enable; keep enabled=false"
-        if 0 < value.selfplay.ahead_games < value.training.games_between:
+        is_lead_fixed = not value.training.is_automatic("ahead_games")
+        if is_lead_fixed and 0 < value.selfplay.ahead_games < value.training.games_between:
             return "selfplay.ahead_games must not be below training.games_between, or training would never start"
         names = [step.name for step in (*value.steps, *value.after_training)]
         if reserved := {"selfplay", "training", "initial", "evaluation"}.intersection(names):

@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     CHAINED_WORK,
     EVALUATION_ONLY_CONFIGS,
     FAIR_SHARE_SETTINGS,
+    INDEPENDENT_STAGES,
     MATCH_AUDITS,
     NETWORK_GROWTH,
     NODE_REVIEWS,
@@ -45,10 +46,20 @@ class Stage(Struct, frozen=True, forbid_unknown_fields=True):
 
 #: Maps a number of games played to the parameters that apply from that number on.
 ParamsByGames = dict[Annotated[int, Meta(ge=0)], Params]
+#: The fields that the cluster can adjust. `games_per_job` stands for both sizes of a job, including `job_ms`.
+SizeName = Literal[
+    "ahead_games",
+    "games_between",
+    "games_per_job",
+    "groups_per_job",
+    "steps_per_thousand_games",
+    "stock",
+    "window_games",
+]
 
 
 class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
-    #: The stage that plays games with the champion.
+    #: The stage that plays games.
     stage: Stage
     #: Number of games per self-play job, unless `job_ms` is set.
     games_per_job: Annotated[int, Meta(ge=1, le=10**7)] = 50
@@ -60,6 +71,9 @@ class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
     job_ms: Annotated[Natural, SinceLevel(SPEED_MEASUREMENT)] = 0
     #: Parameters that override those of the stage once the given number of games has been played.
     params_by_games: Annotated[ParamsByGames, SinceLevel(ADAPTIVE_TRAINING)] = {}
+    #: The model that plays the games: the `champion`, or the `newest` model that has passed its baseline check. New
+    #: configs of the built-in programs have `newest`.
+    played_by: Annotated[Literal["champion", "newest"], SinceLevel(INDEPENDENT_STAGES)] = "champion"
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True):
@@ -78,7 +92,8 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
     games_between: Annotated[int, Meta(ge=1, le=10**9)] = 1_000
     #: Number of most recent games that a training job reads: the size of the replay buffer.
     window_games: Annotated[int, Meta(ge=1, le=10**9)] = 5_000
-    #: Training is not queued while this many candidate models await a gating decision.
+    #: Training is not queued while this many candidate models await a gating decision. Applies only if `pacing` is
+    #: `lockstep`.
     max_candidates: Annotated[int, Meta(ge=1, le=100)] = 1
     #: How fast the training window grows once more than `window_games` games have been played. At first, it grows by
     #: this percentage of the additional games, and later more slowly.
@@ -87,6 +102,21 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
     steps_per_thousand_games: Annotated[int, Meta(ge=0, le=10**9), SinceLevel(ADAPTIVE_TRAINING)] = 0
     #: Parameters that override those of the stage once the given number of games has been played.
     params_by_games: Annotated[ParamsByGames, SinceLevel(ADAPTIVE_TRAINING)] = {}
+    #: With `lockstep`, training waits for the gate, and all sizes are constant. With `independent`, which new configs
+    #: have, no stage waits for a match, and the sizes are initial values that the cluster adjusts to its machines.
+    pacing: Annotated[Literal["lockstep", "independent"], SinceLevel(INDEPENDENT_STAGES)] = "lockstep"
+    #: The sizes that stay constant although `pacing` is `independent`. Setting a size with `configs set` or in
+    #: `ringrift.toml` adds it to this list.
+    fixed_sizes: Annotated[tuple[SizeName, ...], SinceLevel(INDEPENDENT_STAGES)] = ()
+
+    @property
+    def is_independent(self) -> bool:
+        """Whether the stages run independently of each other."""
+        return self.pacing == "independent"
+
+    def is_automatic(self, size: SizeName) -> bool:
+        """Return whether the cluster adjusts a size of the config."""
+        return self.is_independent and size not in self.fixed_sizes
 
 
 class Gate(Struct, frozen=True, forbid_unknown_fields=True):

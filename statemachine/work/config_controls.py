@@ -20,11 +20,12 @@ from statemachine.commands.configs import (
     NewLimit,
     PauseConfig,
     PauseConfigAtLimit,
+    ResizeConfig,
     ResumeConfig,
 )
 from statemachine.errors import Code, Refused
 from statemachine.origins import is_pipeline_item
-from statemachine.schema.configs import ConfigControl, PauseLimit
+from statemachine.schema.configs import ConfigControl, ConfigSizes, PauseLimit
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 
@@ -113,3 +114,12 @@ def _set_limits(txn: Txn, control: ConfigControl, new_limits: Iterable[NewLimit]
         details = {"config": control.config, "limit": kind.value, "amount": str(new_limit.amount), "by": by}
         txn.emit("ConfigLimitChanged", control.config, **details)
     return replace(control, limits=tuple(limits[kind] for kind in LimitKind if kind in limits))
+
+
+@handles(ResizeConfig)
+def resize_config(txn: Txn, cmd: ResizeConfig) -> None:
+    config = txn.state.config(cmd.config)
+    if config is None or not config.training.is_independent:
+        raise Refused(Code.CONFLICT, f"cannot resize {cmd.config}: expected a config with independent pacing")
+    initial_values = txn.sizes.require(cmd.config).initial_values if cmd.config in txn.sizes.rows else {}
+    txn.sizes.put(cmd.config, ConfigSizes(cmd.config, cmd.sizes, txn.now_ms, initial_values))

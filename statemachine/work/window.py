@@ -55,13 +55,23 @@ def select_training_window(state: State, config: str, games: int, *, only_availa
     for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
             usable_by_holders[holders] = not (only_available and is_artifact_unavailable(state, digest))
-        if not usable_by_holders[holders]:
+        if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
             continue
         files.append(state.artifacts[digest])
         total += count
         if total >= games:
             break
     return files[::-1]
+
+
+def has_collapsed(state: State, model: str) -> bool:
+    lineage = state.derivations.get(model)
+    return lineage is not None and bool(lineage.collapsed)
+
+
+def is_from_collapsed_model(state: State, digest: str) -> bool:
+    """Return whether a games file was played by a model whose training had collapsed."""
+    return has_collapsed(state, state.artifacts[digest].parent)
 
 
 def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:

@@ -12,11 +12,12 @@ from statemachine import snapshot_format
 from statemachine.commands import IdempotentCommand
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ConfigureVoters
-from statemachine.commands.configs import PauseConfig
+from statemachine.commands.configs import PauseConfig, ResizeConfig
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import PinTemplate, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import StartOptionSearch, StartSearch
@@ -25,9 +26,10 @@ from statemachine.commands.work import CancelWork
 from statemachine.deletion.resources import plan_deletion
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
-from statemachine.types import Dimension, Evidence, Format, Scope, VoterInfo
+from statemachine.types import Dimension, Evidence, Format, Scope, Sizes, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -120,6 +122,11 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster.apply_steps(StartOptionSearch("o", (Dimension("x", "0", "1"),), add_work("w"), "score"))
     cluster.apply_steps(PauseConfig("square8_2p"), define_template("unused"))
     cluster.apply_steps(DeleteResource("template/unused", plan_deletion(cluster.state, "template/unused").confirmation))
+    selfplay = add_item_origin(
+        cluster.state.cluster, add_work("s", config="new"), build_pipeline_origin(Purpose.SELFPLAY)
+    )
+    cluster.apply_steps(define_game_config("new", pacing="independent"), ResizeConfig("new", Sizes(job_ms=9)))
+    cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"), complete_job("s"))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from statemachine import queries, snapshot_format
 from statemachine import settings as st
@@ -54,6 +55,7 @@ from statemachine.commands.configs import (
     NewLimit,
     PauseConfig,
     PauseConfigAtLimit,
+    ResizeConfig,
     ResumeConfig,
 )
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
@@ -76,6 +78,7 @@ from statemachine.commands.models import (
     RefuseModel,
     ReproduceModel,
     RollbackModel,
+    SkipCandidate,
 )
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.orphans import (
@@ -140,6 +143,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     CONFIG_CONTROLS,
+    INDEPENDENT_STAGES,
     NODE_REVIEWS,
     OPTION_SEARCHES,
     ORIGINS,
@@ -154,6 +158,7 @@ from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.reasons import add_reason_code
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
+from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
 from statemachine.types import (
@@ -168,6 +173,7 @@ from statemachine.types import (
     Output,
     ReasonCode,
     Scope,
+    Sizes,
     Take,
     VoterInfo,
 )
@@ -703,6 +709,18 @@ def _config_controls(state: State, rng: random.Random) -> Iterator[Command]:
     yield ChangeConfig(config, overrides=rng.choice((None, {"weight": "3"})), limits=(limit,))
 
 
+def _independent_stages(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(INDEPENDENT_STAGES) or not state.stored_configs:
+        return
+    key, config = rng.choice(sorted(state.stored_configs.items()))
+    training = replace(config.training, pacing=rng.choice(("lockstep", "independent", "independent")))
+    yield ChangeSetting(f"config/{key}", settings_codec.encode(replace(config, training=training)))
+    yield ResizeConfig(key, Sizes(*(rng.randrange(1, 100) for _ in range(6))))
+    if state.models:
+        model = state.models[rng.choice([*state.models])]
+        yield SkipCandidate(model.config, model.digest)
+
+
 def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(ORIGINS):
         return
@@ -732,6 +750,7 @@ _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
     _config_controls,
+    _independent_stages,
     _orphans,
     _ratings,
     _resumptions,

@@ -240,11 +240,11 @@ def define_template(name: str = TEMPLATE, **more: Any) -> ChangeSetting:
     return change_setting(f"template/{name}", Template(argv=("true",), **more))
 
 
-def define_game_config(key: str = CONFIG) -> ChangeSetting:
+def define_game_config(key: str = CONFIG, **training: Any) -> ChangeSetting:
     stage = Stage(template=TEMPLATE)
     return change_setting(
         f"config/{key}",
-        GameConfig(initial=stage, selfplay=Selfplay(stage), training=Training(stage), gate=Gate(stage)),
+        GameConfig(initial=stage, selfplay=Selfplay(stage), training=Training(stage, **training), gate=Gate(stage)),
     )
 
 

@@ -45,11 +45,11 @@ def state_file(name: str) -> Output:
 class LineCluster(StateMachineCluster):
     """The first champion is `g0`. A training job's state has the name of its model."""
 
-    def __init__(self, *, keeps_state: bool = True, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
+    def __init__(self, *, keeps_state: bool = True, level: int = SUPPORTED_FEATURE_LEVEL, **training: object) -> None:
         super().__init__(level=level)
         self.keeps_state = keeps_state
         self._names: dict[str, str] = {"": ""}
-        self.apply_steps(define_template(state=keeps_state), define_game_config(), join_node("a"))
+        self.apply_steps(define_template(state=keeps_state), define_game_config(**training), join_node("a"))
         self.create_first_model("g0")
 
     def remember(self, name: str) -> str:

@@ -73,7 +73,7 @@ def test_a_pause_disables_the_config_and_its_branches_without_changing_the_setti
 def test_an_ended_branch_is_no_longer_paused():
     cluster = start_cluster(START_BRANCH, PauseConfig(CONFIG), EndBranch(BRANCH, "cancelled", "done"))
     assert cluster.state.paused_configs == {CONFIG}
-    cluster.state.refresh_pause(BRANCH)
+    cluster.state.refresh_config(BRANCH)
     assert cluster.state.config(BRANCH) is None
 
 

@@ -1,0 +1,108 @@
+"""Estimates the duration of a job as a start-up time and a time per game or optimizer step.
+
+A program's start-up cannot be observed, so it is extrapolated from a small job and a large job. The small job bounds
+the error, because the start-up cannot exceed its duration.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from statistics import median_low
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from statemachine.schema.timings import JobSample, PipelineTimings, Timing, WeightedJobs
+
+#: Number of recent jobs from which the start-up is estimated. The speed is an average over at least this many jobs.
+MAX_SAMPLES = 12
+#: The average also covers this many job durations, because machines of one device type can differ in speed, and the
+#: latest jobs may all have run on the fastest.
+AVERAGED_DURATIONS = 4
+#: The start-up is extrapolated only from jobs whose sizes differ by at least this factor.
+MIN_SIZE_RATIO = 2
+#: The average job is less noisy than the largest, and replaces it once it is this many times as large as the small job.
+MIN_AVERAGE_SIZE_RATIO = 8
+#: Small jobs whose durations differ by more than this factor show that the program has changed.
+MAX_MACHINE_RATIO = 3
+#: At least this fraction of a run counts as work, even if the job seems to be all start-up.
+MIN_WORK_DIVISOR = 8
+MAX_GROWTH_FACTOR = 4
+
+
+class DurationEstimate(NamedTuple):
+    """A job of `size` units takes `start_ms` + `work_ms`."""
+
+    start_ms: int
+    size: int
+    work_ms: int
+    #: The duration of these units including the start-up of their jobs, and the size of the largest recent job.
+    run_ms: int
+    largest_size: int
+
+    def estimate_duration_ms(self, size: int) -> int:
+        return self.start_ms + size * self.work_ms // self.size
+
+    def estimate_size(self, duration_ms: int) -> int:
+        """Return the size of a job with this duration. If start-up takes over half of it, the job lasts longer."""
+        work_ms = max(duration_ms - self.start_ms, duration_ms // 2)
+        # Noise can make most of a job look like start-up. A size that relies on the start-up therefore grows in steps.
+        max_size = max(MAX_GROWTH_FACTOR * self.largest_size, work_ms * self.size // self.run_ms)
+        return max(min(work_ms * self.size // self.work_ms, max_size), 1)
+
+
+def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int) -> Timing:
+    if timing is None or timing.unit != unit or _is_outdated(timing.smallest, sample):
+        return Timing(unit, sample, (sample,), _add_weighted_job(WeightedJobs(), sample, 0), None, now_ms)
+    recent = (*timing.recent, sample)[-MAX_SAMPLES:]
+    smallest = _choose_smallest_job(timing.smallest, sample)
+    weighted = _add_weighted_job(timing.weighted, sample, now_ms - timing.at_ms)
+    large_job = JobSample(weighted.size // weighted.count, 0, weighted.run_ms // weighted.count)
+    if large_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
+        large_job = max(reversed(recent), key=attrgetter("size"))
+    fixed_ms = timing.fixed_ms
+    if large_job.size >= MIN_SIZE_RATIO * smallest.size:
+        extra_ms = max(large_job.run_ms - smallest.run_ms, 0)
+        fixed_ms = max(smallest.run_ms - smallest.size * extra_ms // (large_job.size - smallest.size), 0)
+    return Timing(unit, smallest, recent, weighted, fixed_ms, now_ms)
+
+
+def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:
+    """A larger job that took half as long shows that the small job ran with a cold cache, or ran an older program."""
+    return sample.size > smallest.size and 2 * sample.run_ms < smallest.run_ms
+
+
+def _choose_smallest_job(smallest: JobSample, sample: JobSample) -> JobSample:
+    shorter_ms, longer_ms = sorted((smallest.run_ms, sample.run_ms))
+    if sample.size == smallest.size and longer_ms <= MAX_MACHINE_RATIO * shorter_ms:
+        # The difference may be that of two machines, so the estimate moves only a part of the way.
+        return replace(sample, run_ms=(3 * smallest.run_ms + sample.run_ms) // 4)
+    return sample if sample.size <= smallest.size else smallest
+
+
+def _add_weighted_job(jobs: WeightedJobs, sample: JobSample, elapsed_ms: int) -> WeightedJobs:
+    period_ms = max(AVERAGED_DURATIONS * jobs.run_ms // max(jobs.count, 1), MAX_SAMPLES * elapsed_ms, 1)
+    kept_ms = period_ms - elapsed_ms
+    return WeightedJobs(
+        jobs.count * kept_ms // period_ms + 1_000,
+        jobs.size * kept_ms // period_ms + 1_000 * sample.size,
+        jobs.run_ms * kept_ms // period_ms + 1_000 * sample.run_ms,
+    )
+
+
+def estimate_duration(timing: Timing, assumed_fixed_ms: int = 0) -> DurationEstimate:
+    """Return the estimate for the next job. `assumed_fixed_ms` applies until the fixed part has been measured."""
+    samples = timing.recent
+    fixed_ms = assumed_fixed_ms if timing.fixed_ms is None else timing.fixed_ms
+    fixed_ms = min(fixed_ms, median_low(sample.run_ms for sample in samples))
+    jobs = timing.weighted
+    work_ms = max(jobs.run_ms - jobs.count * fixed_ms, jobs.run_ms // MIN_WORK_DIVISOR, 1)
+    # The median ignores a job that had to wait for a build.
+    prepare_ms = median_low(sample.prepare_ms for sample in samples)
+    largest_size = max(sample.size for sample in samples)
+    return DurationEstimate(prepare_ms + fixed_ms, jobs.size, work_ms, max(jobs.run_ms, 1), largest_size)
+
+
+def get_selfplay_fixed_ms(timings: PipelineTimings) -> int:
+    """Return the fixed part of self-play, which is the best guess for a config's other programs and devices."""
+    return max((timing.fixed_ms or 0 for timing in timings.selfplay.values()), default=0)

@@ -1,0 +1,137 @@
+"""Records the durations of a config's pipeline jobs, and how its machine time divides among them."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.accounting import speeds
+from statemachine.accounting.durations import add_sample, estimate_duration, get_selfplay_fixed_ms
+from statemachine.artifacts.removals import list_training_and_preprocessing_items
+from statemachine.commands.origins import Purpose
+from statemachine.feature_levels import INDEPENDENT_STAGES
+from statemachine.jobs.results import match_id_of_job
+from statemachine.models.gate_role import is_gate_required
+from statemachine.origins import get_item_origin
+from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.timings import JobSample, PipelineTimings, TimeAccount, Timing
+from statemachine.schema.work import Work
+from statemachine.settings.game_configs import GameConfig
+from statemachine.tallies import total_games
+from statemachine.txn import Txn
+from statemachine.work import chains
+
+GAMES, STEPS = "games", "steps"
+#: Each training job reduces the accounts by one part in this many, so they cover about this many generations.
+ACCOUNTED_GENERATIONS = 16
+#: The longest start-up of training. A longer fixed part is work, such as a fixed number of optimizer steps.
+MAX_TRAINING_START_MS = 120_000
+#: Maximum number of device types per config. Each external worker counts as a device type.
+MAX_DEVICES = 32
+_MATCH_PURPOSES = frozenset({Purpose.BASELINE_CHECK, Purpose.GATING, Purpose.REGRESSION_CHECK, Purpose.RATING})
+
+
+def record_job_timing(txn: Txn, work: Work, job: Job) -> None:
+    """Measure a job of the pipeline whose result has just been accepted."""
+    config = txn.state.config(job.config)
+    if config is None or not txn.cluster.supports(INDEPENDENT_STAGES):
+        return
+    row = txn.timings.get(job.config) or PipelineTimings(job.config)
+    purpose = get_item_origin(work).purpose
+    if purpose is Purpose.SELFPLAY:
+        txn.timings.put(job.config, _add_selfplay_job(txn, row, job))
+    elif purpose is Purpose.TRAINING and any(output.kind == "model" for output in job.outputs):
+        txn.timings.put(job.config, _add_training(txn, row, config, work))
+    elif purpose in _MATCH_PURPOSES:
+        txn.timings.put(job.config, _add_match_job(txn, row, config, work, job))
+
+
+def _measure_jobs(jobs: list[Job], size: int) -> JobSample:
+    # The result of a very short job can arrive before the report that it runs.
+    run_ms = sum(job.finished_at_ms - (job.started_at_ms or job.granted_at_ms) for job in jobs)
+    total_ms = sum(job.finished_at_ms - job.granted_at_ms for job in jobs)
+    return JobSample(max(size, 1), total_ms - run_ms, run_ms)
+
+
+def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, start_ms: int, count: int) -> TimeAccount:
+    """Add the machine time of a job, or of a training job with its other stages."""
+    # Of the jobs that share a GPU, the first is alone at its start, and the last is alone at its end.
+    sharers = max(job.sharers or 1, speeds.count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job))
+    devices = max(len(job.gpus), 1) * job.needs.nodes
+    duration_ms = sample.prepare_ms + sample.run_ms
+    return TimeAccount(
+        account.machine_ms + duration_ms * devices // sharers,
+        account.start_ms + min(start_ms, duration_ms) * devices // sharers,
+        account.count_milli + 1_000 * count,
+    )
+
+
+def _add_selfplay_job(txn: Txn, row: PipelineTimings, job: Job) -> PipelineTimings:
+    device = speeds.job_device_name(txn.state, job.peer, job.gpus, job.claim)
+    sample = _measure_jobs([job], job.counts[GAMES])
+    timing = _update_timing(txn, row.selfplay.get(device), job, sample, GAMES)
+    start_ms = _estimate_start_ms(row, timing)
+    others = sorted((other.at_ms, name) for name, other in row.selfplay.items() if name != device)
+    by_device = {name: row.selfplay[name] for _, name in others[1 - MAX_DEVICES :]}
+    if timing is not None:
+        by_device[device] = timing
+    account = _charge_job(txn, row.selfplay_time, job, sample, start_ms, sample.size)
+    return replace(row, selfplay=dict(sorted(by_device.items())), selfplay_time=account)
+
+
+def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work) -> PipelineTimings:
+    state = txn.state
+    training = chains.find_originating_training_item(state, work)
+    if chains.has_later_stage(state, work) or training.spec.work_type != "training" or training.job not in state.jobs:
+        return row
+    earlier_items = list_training_and_preprocessing_items(state, training)
+    items = [*earlier_items, *chains.list_item_and_later_stages(state, training)[1:]]
+    steps = training.spec.params.get(STEPS, "")
+    if config.training.steps_per_thousand_games and steps.isdecimal():
+        unit, size = STEPS, int(steps[:18])
+    else:
+        files = (state.artifacts[digest] for digest in earlier_items[-1].reads if digest in state.artifacts)
+        unit, size = GAMES, sum(file.counts.get(GAMES, 0) for file in files if file.kind == GAMES)
+    jobs = [state.jobs[item.job] for item in items if item.job in state.jobs]
+    sample = _measure_jobs(jobs, size)
+    job = state.jobs[training.job]
+    # A stopped job has done an unknown part of its work.
+    timing = row.training if job.actual is Actual.STOPPED else _update_timing(txn, row.training, job, sample, unit)
+    start_ms = min(_estimate_start_ms(row, timing), MAX_TRAINING_START_MS * len(items))
+    selfplay_time, training_time, required_match_time, routine_match_time = map(_age_account, row.accounts)
+    return replace(
+        row,
+        training=timing,
+        selfplay_time=selfplay_time,
+        training_time=_charge_job(txn, training_time, job, sample, start_ms, 1),
+        required_match_time=required_match_time,
+        routine_match_time=routine_match_time,
+    )
+
+
+def _age_account(account: TimeAccount) -> TimeAccount:
+    amounts = account.machine_ms, account.start_ms, account.count_milli
+    return TimeAccount(*(amount * (ACCOUNTED_GENERATIONS - 1) // ACCOUNTED_GENERATIONS for amount in amounts))
+
+
+def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work, job: Job) -> PipelineTimings:
+    match = txn.matches.get(match_id_of_job(job))
+    games = total_games(match.result.tally) if match is not None else 0
+    sample = _measure_jobs([job], games)
+    timing = _update_timing(txn, row.matches, job, sample, GAMES) if games else row.matches
+    start_ms = _estimate_start_ms(row, timing)
+    purpose, test = get_item_origin(work).purpose, txn.gauntlets.get(work.spec.gauntlet)
+    is_first_run = purpose is Purpose.GATING and test is not None and test.spec.cap_games <= config.gate.cap_games
+    if purpose is Purpose.BASELINE_CHECK or (is_first_run and is_gate_required(txn.state, job.config, config)):
+        account = _charge_job(txn, row.required_match_time, job, sample, start_ms, 0)
+        return replace(row, matches=timing, required_match_time=account)
+    account = _charge_job(txn, row.routine_match_time, job, sample, start_ms, 0)
+    return replace(row, matches=timing, routine_match_time=account)
+
+
+def _update_timing(txn: Txn, timing: Timing | None, job: Job, sample: JobSample, unit: str) -> Timing | None:
+    """Add a job's sample, unless the job has repeated or skipped a part of its work."""
+    return timing if job.restarts or job.resumed else add_sample(timing, sample, unit, txn.now_ms)
+
+
+def _estimate_start_ms(row: PipelineTimings, timing: Timing | None) -> int:
+    return estimate_duration(timing, get_selfplay_fixed_ms(row)).start_ms if timing is not None else 0

@@ -1,0 +1,101 @@
+"""Contains a collapse of training, in a config that trains or plays with models that have not passed the gate.
+
+A model has collapsed if it fails its baseline check, or clearly loses against the champion. Then:
+
+- Self-play returns to the champion, until a later model has finished a gating match without a clear loss.
+- Training no longer reads the games of that model and of its descendants. After a clear loss, the same holds for its
+  untested ancestors, because the collapse can have begun with any of them.
+- A trainer without state returns to the champion. A state is never rewound.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+
+from msgspec.structs import replace
+
+from statemachine.models import training_line
+from statemachine.models.gate_role import has_played_gating_games
+from statemachine.models.networks import iter_model_and_ancestors
+from statemachine.models.rejections import reject_candidate, was_skipped
+from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.training_lines import Collapse
+from statemachine.state import State
+from statemachine.txn import Txn
+from statemachine.types import Evidence
+from statemachine.work.window import has_collapsed
+
+#: Maximum length of a stored reason.
+MAX_REASON = 256
+
+
+def record_collapse(txn: Txn, digest: str, champion: str, reason: str, *, has_played: bool) -> None:
+    """Contain a bad model, if training or self-play can have used it. `has_played` is true after a lost match."""
+    model = txn.models.require(digest)
+    key, config = model.config, txn.state.config(model.config)
+    if config is None or not (config.training.is_independent or config.selfplay.played_by == "newest"):
+        return
+    newer_models = training_line.list_models_after(txn.state, key, champion)
+    if model not in newer_models:
+        return
+    # A branch can have a model of its parent in its line.
+    newer_models = [other for other in newer_models if other.config == key]
+    descendants = [other for other in newer_models if _descends_from(txn.state, other, model)]
+    suspects = [*descendants, *(_list_untested_ancestors(txn.state, model, newer_models) if has_played else ())]
+    digests = [suspect.digest for suspect in suspects if suspect.digest in txn.derivations.rows]
+    _discard_untrained_games(txn, key, {digest for digest in digests if not has_collapsed(txn.state, digest)})
+    for suspect_digest in digests:
+        txn.derivations.change(suspect_digest, collapsed=True)
+    if training_line.return_to_champion(txn, key, champion):
+        evidence = Evidence(kind="line", note=f"not tested, because its ancestor g{model.generation} has collapsed")
+        for descendant in descendants:
+            reject_candidate(txn, descendant.digest, evidence)
+    txn.training_lines.change(key, collapse=Collapse(digest, reason[:MAX_REASON], txn.now_ms))
+    txn.emit("TrainingCollapsed", digest, config=key, generation=str(model.generation), reason=reason[:MAX_REASON])
+
+
+def _discard_untrained_games(txn: Txn, key: str, players: set[str]) -> None:
+    """Stop counting these models' games as new. The next training job would take steps for games that it omits."""
+    totals = txn.totals.require(key)
+    remaining_games, discarded_games = totals.untrained_game_count, 0
+    for _, digest, _, games, _, _ in reversed(txn.state.index.games.get(key, ())):
+        if remaining_games <= 0:
+            break
+        if txn.artifacts.require(digest).parent in players:
+            discarded_games += min(games, remaining_games)
+        remaining_games -= games
+    txn.totals.put(key, replace(totals, games_at_training=totals.games_at_training + discarded_games))
+
+
+def _descends_from(state: State, model: Model, ancestor: Model) -> bool:
+    """Return whether a model is `ancestor`, or was trained from it."""
+    ancestors = iter_model_and_ancestors(state, model.digest)
+    return ancestor.digest in takewhile(lambda digest: state.models[digest].seq >= ancestor.seq, ancestors)
+
+
+def _list_untested_ancestors(state: State, model: Model, newer_models: list[Model]) -> list[Model]:
+    """Return the ancestors since the last one that has finished a gating match."""
+
+    def is_untested(ancestor: Model) -> bool:
+        is_undecided = ancestor.status is ModelStatus.CANDIDATE or was_skipped(ancestor)
+        return ancestor in newer_models and is_undecided and not has_played_gating_games(state, ancestor.digest)
+
+    ancestors = (state.models[digest] for digest in iter_model_and_ancestors(state, model.parent))
+    return list(takewhile(is_untested, ancestors))
+
+
+def end_collapse_before(txn: Txn, digest: str) -> None:
+    """Let the newest model play again, because this model has finished a gating match without a clear loss."""
+    model = txn.models.require(digest)
+    row = txn.training_lines.get(model.config)
+    if row is not None and row.collapse is not None and model.seq >= txn.models.require(row.collapse.model).seq:
+        txn.training_lines.change(model.config, collapse=None)
+
+
+def trust_new_champion(txn: Txn, key: str, digest: str) -> None:
+    """End a collapse, because the champion with which its model was compared has been replaced."""
+    if has_collapsed(txn.state, digest):
+        txn.derivations.change(digest, collapsed=False)
+    row = txn.training_lines.get(key)
+    if row is not None and row.collapse is not None:
+        txn.training_lines.change(key, collapse=None)

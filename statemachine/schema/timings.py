@@ -1,0 +1,70 @@
+"""Row types for the measured durations of a config's jobs, and for the division of its machine time."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class JobSample(Struct, frozen=True, gc=False):
+    """The size and the duration of a completed job."""
+
+    #: Number of games or optimizer steps.
+    size: int
+    #: The time from the assignment to the start of the program.
+    prepare_ms: int
+    #: The time from the start of the program to the job's result.
+    run_ms: int
+
+
+class WeightedJobs(Struct, frozen=True, gc=False):
+    """Sums over completed jobs, in thousandths. Each further job reduces the weight of the earlier jobs."""
+
+    count: int = 0
+    size: int = 0
+    run_ms: int = 0
+
+
+class Timing(Struct, frozen=True, gc=False):
+    """The measurements from which the duration of a job is estimated, as a fixed part and a part per unit of size."""
+
+    #: `games` or `steps`.
+    unit: str
+    #: A small job, whose duration is mostly the fixed part.
+    smallest: JobSample
+    #: The latest jobs, oldest first.
+    recent: tuple[JobSample, ...]
+    weighted: WeightedJobs
+    #: The fixed part of `run_ms`. None until jobs of sufficiently different sizes have completed.
+    fixed_ms: int | None
+    at_ms: int
+
+
+class TimeAccount(Struct, frozen=True, gc=False):
+    """The machine time of one kind of job. Each training job reduces the weight of all earlier jobs."""
+
+    machine_ms: int = 0
+    #: The part of `machine_ms` in which programs started.
+    start_ms: int = 0
+    #: The weighted number of self-play games, or of training jobs, in thousandths.
+    count_milli: int = 0
+
+
+class PipelineTimings(Struct, frozen=True, gc=False):
+    """The measurements of the pipeline jobs of one config or branch."""
+
+    config: str
+    #: By device: the name of a GPU, `cpu`, or `worker NAME`.
+    selfplay: dict[str, Timing] = {}
+    #: A training job, together with its stages before and after training.
+    training: Timing | None = None
+    matches: Timing | None = None
+    selfplay_time: TimeAccount = TimeAccount()
+    training_time: TimeAccount = TimeAccount()
+    #: The matches that each generation needs: baseline checks, and gating matches on which self-play depends.
+    required_match_time: TimeAccount = TimeAccount()
+    #: The other gating matches, regression checks and rating games.
+    routine_match_time: TimeAccount = TimeAccount()
+
+    @property
+    def accounts(self) -> tuple[TimeAccount, ...]:
+        return self.selfplay_time, self.training_time, self.required_match_time, self.routine_match_time
