@@ -12,7 +12,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
-from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
+from ringrift_cluster.scheduler.selfplay_limits import (
+    compute_mean_games_per_job,
+    compute_selfplay_job_limit,
+    get_usable_job_count,
+)
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.alarms.failing import find_selfplay_failures
@@ -190,12 +194,15 @@ class SelfplayDemand:
         reasons = []
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
-            jobs = compute_selfplay_job_limit(state, key, config.selfplay, job_games)
+            jobs = compute_selfplay_job_limit(state, key, config, job_games)
             reason = _explain_selfplay_pause(state, key, config, jobs)
             if reason:
                 reasons.append(reason)
             else:
                 needs = state.resource_needs(config.selfplay.stage)
+                if config.training.is_automatic("ahead_games"):
+                    # An automatic lead follows the current machines, so only the trainer's speed limits the demand.
+                    jobs = get_usable_job_count(state, key, config) or jobs
                 self.jobs[needs] = self.jobs.get(needs, 0) + jobs
                 program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))

@@ -12,7 +12,7 @@ from ringrift_cluster.controllers.training.state import (
     collect_models_of_training_states,
     collect_training_states_to_retain,
 )
-from ringrift_cluster.controllers.training.window import compute_window_size_in_games
+from ringrift_cluster.controllers.training.window import count_games_to_retain
 from statemachine import generated_ids, queries
 from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands import Command
@@ -23,15 +23,19 @@ from statemachine.deletion.resources import list_configs_being_purged
 from statemachine.feature_levels import OUTPUT_EXPIRY
 from statemachine.indexes.artifacts import GamesEntry
 from statemachine.models import registry as model_registry
+from statemachine.models.rejections import was_skipped
+from statemachine.models.training_line import find_head
 from statemachine.origins import get_artifact_origin
 from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE, Artifact
+from statemachine.schema.figures import Totals
+from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.game_configs import GameConfig, Training
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work import availability, chains, checkpoints
 from statemachine.work.project_versions import PROJECT
-from statemachine.work.window import totals_with_shared_games, trainable_game_files
+from statemachine.work.window import is_from_collapsed_model, totals_with_shared_games, trainable_game_files
 
 #: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
@@ -113,7 +117,7 @@ def _find_expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
     for key in (game, *branches):
         config = state.config(key)
         if config is not None:
-            limit = _count_games_to_retain(state, key, config.training)
+            limit = _count_retained_games(state, key, config)
             old_games[key] = _find_expired_game_files(state, key, trainable_game_files(state, key), limit, borrowed)
         elif 0 < branches[key].finished_at_ms < cutoff_ms:
             # A finished branch keeps its games for the retention period, during which its parent may still take it
@@ -142,12 +146,12 @@ def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
         return set()
 
     setting_name = f"config/{game}"
-    limit = _count_games_to_retain(state, game, config.training)
+    limit = _count_retained_games(state, game, config)
     for takeover in recent_takeovers.values():
         if setting_name in takeover.settings:
             earlier_text = takeover.settings[setting_name][0]
             earlier_config = cast(GameConfig, settings_codec.decode_setting_json(setting_name, earlier_text))
-            limit = max(limit, _count_games_to_retain(state, game, earlier_config.training))
+            limit = max(limit, _count_retained_games(state, game, earlier_config))
 
     files: list[GamesEntry] = []
     own_digests = set()
@@ -162,11 +166,10 @@ def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
     return own_digests.difference(expired) | borrowed
 
 
-def _count_games_to_retain(state: State, key: str, training: Training) -> int:
+def _count_retained_games(state: State, key: str, config: GameConfig) -> int:
     """Return the number of games in `window_multiple` training windows of a config."""
-    totals = totals_with_shared_games(state, key)
-    window = compute_window_size_in_games(training, totals.champion_game_count if totals else 0)
-    return window * state.retention.window_multiple
+    totals = totals_with_shared_games(state, key) or Totals(key)
+    return count_games_to_retain(config, totals, state.retention.window_multiple)
 
 
 def _find_expired_game_files(
@@ -175,8 +178,8 @@ def _find_expired_game_files(
     """Return a config's own files that are older than the newest `limit` games of `files`, oldest first.
 
     Files of other configs that fall within the limit are added to `borrowed`. Imported games never displace
-    self-play games, of which the user has no other copy. Files that no node can serve displace nothing, because
-    training reads older files instead.
+    self-play games, of which the user has no other copy. Files that no node can serve, and those of a collapsed model,
+    displace nothing, because training reads older files instead.
     """
     expired = []
     is_served_by: dict[str, bool] = {}
@@ -191,7 +194,7 @@ def _find_expired_game_files(
             borrowed.add(digest)
         if holders not in is_served_by:
             is_served_by[holders] = not availability.is_artifact_unavailable(state, digest)
-        if is_served_by[holders]:
+        if is_served_by[holders] and not is_from_collapsed_model(state, digest):
             newer_games += games
             if not is_imported:
                 newer_selfplay_games += games
@@ -209,23 +212,43 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
         last_winner_seq = champion.seq
     rejected = []
     former = []
+    # Fast training skips many models, which must not displace those of users and those with a verdict.
+    skipped = []
     for model in model_registry.list_deletable_models(state, key):
-        if model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
+        if was_skipped(model):
+            skipped.append(model.digest)
+        elif model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
             rejected.append(model.digest)
         elif model.status is _FORMER:
             former.append(model.digest)
 
     max_rejected = state.retention.rejected_models
-    excess_count = max(len(rejected) - max_rejected, 0)
+    excess = [digest for digests in (rejected, skipped) for digest in digests[: max(len(digests) - max_rejected, 0)]]
     # Training that continues from a state also needs the weights of the same training job.
-    resumable = collect_models_of_training_states(state, key)
+    resumable = collect_models_of_training_states(state, key) | _collect_independent_heads(state, key)
     for digests, reason in (
-        (rejected[:excess_count], f"never promoted, and beyond the limit of {max_rejected} rejected models"),
+        (excess, f"never promoted, and beyond the limit of {max_rejected} rejected models"),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
     ):
         for digest in digests:
             if digest in state.artifacts and digest not in resumable:
                 yield digest, reason
+
+
+def _collect_independent_heads(state: State, key: str) -> set[str]:
+    """Return the heads that ignore rejections, in a config and its branches, and those that a larger network plays."""
+    root = state.index.root_config(key)
+    digests = set()
+    for member in (root, *state.index.branches.get(root, ())):
+        config = state.config(member)
+        if config is None or not config.training.is_independent:
+            continue
+        if head := find_head(state, member):
+            digests.add(head.model)
+        tests = (state.gauntlets[name] for name in state.index.open_tests.get(member, ()))
+        opponents = (test.spec.opponent for test in tests if test.status is GauntletStatus.RUNNING)
+        digests.update(map(model_registry.participant_model_digest, opponents))
+    return digests
 
 
 def _find_expired_training_states(state: State) -> Iterator[Expiry]:

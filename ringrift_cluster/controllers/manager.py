@@ -36,6 +36,7 @@ from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.sizing import resize_configs
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work
@@ -59,6 +60,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "placement": (place_work, 1.0),
     "yielding": (preempt_selfplay, 5.0),
     "training": (queue_training, 5.0),
+    "sizing": (resize_configs, 10.0),
     "validation": (advance_candidate_baseline_checks, 5.0),
     "promotion": (run_gauntlets, 5.0),
     "watch": (check_champion_regressions, 5.0),

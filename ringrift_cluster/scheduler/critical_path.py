@@ -5,22 +5,27 @@ from __future__ import annotations
 from enum import IntEnum
 
 from ringrift_cluster.scheduler.evaluation_nodes import has_job_on_other_node
+from ringrift_cluster.scheduler.match_budget import has_match_time_left, may_start_gating_match
+from statemachine import generated_ids
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.origins import get_test_origin, has_purpose
-from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window import totals_with_shared_games
 
-#: After a candidate model completes a step, the scheduler waits this long for its next evaluation to be queued.
+#: After a step on the critical path, the scheduler waits this long for the item of the next step to be queued.
 NEXT_STEP_MS = 2_000
 #: Minimum number of concurrent evaluations per gating match. More run if the match needs them to reach its minimum
 #: number of games, or if it is expected to be long.
 MIN_GATING_JOBS = 2
+#: An item of a regression check or of rating games precedes self-play after this wait, if the budget allows.
+MAX_ROUTINE_WAIT_MS = 600_000
 
 
 class CriticalPathRank(IntEnum):
@@ -54,7 +59,7 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
     if spec.work_type == "evaluation" and plan is None:
         if _blocks_gating_decision(state, item, config.gate.cap_games):
             return CriticalPathRank.VERDICT
-        return CriticalPathRank.RATING
+        return CriticalPathRank.MODEL if _is_starving(state, item, config) else CriticalPathRank.RATING
     if has_purpose(item, Purpose.TRAINING):
         return CriticalPathRank.MODEL
     if spec.work_type == "initial":
@@ -64,6 +69,13 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
         if totals is None or totals.untrained_game_count < config.training.games_between:
             return CriticalPathRank.TRAINING
     return CriticalPathRank.NOTHING
+
+
+def _is_starving(state: State, item: Work, config: GameConfig) -> bool:
+    """With independent stages, self-play is always queued, and gates can use the whole share of evaluations."""
+    is_routine = has_purpose(item, Purpose.REGRESSION_CHECK) or has_purpose(item, Purpose.RATING)
+    is_late = is_routine and state.now_ms - item.created_at_ms > MAX_ROUTINE_WAIT_MS
+    return is_late and config.training.is_independent and has_match_time_left(state, item.spec.config)
 
 
 def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int) -> bool:
@@ -110,15 +122,53 @@ def _does_gating_match_have_minimum_jobs(state: State, gauntlet: Gauntlet, item:
     return False
 
 
-def is_gating_work_about_to_be_queued(state: State) -> bool:
-    """Return whether the next evaluation of a new candidate model is about to be queued."""
+def is_urgent_work_about_to_be_queued(state: State) -> bool:
+    """Return whether a controller is about to queue a training item or the next evaluation of a new candidate model."""
     cutoff_ms = state.now_ms - NEXT_STEP_MS
+    if any(_has_just_completed_generation(state, key, config, cutoff_ms) for key, config in state.configs().items()):
+        return True
     for key, candidates in state.index.candidates.items():
+        config = state.config(key)
         for _, digest in candidates:
-            is_read_by_work = digest in state.index.readers
-            if not is_read_by_work and _get_last_candidate_activity_time_ms(state, key, digest) > cutoff_ms:
+            if config is not None and config.training.is_independent:
+                awaits_item = _awaits_next_item(state, key, config, digest)
+            else:
+                awaits_item = digest not in state.index.readers
+            if awaits_item and _get_last_candidate_activity_time_ms(state, key, digest) > cutoff_ms:
                 return True
     return False
+
+
+def _has_just_completed_generation(state: State, key: str, config: GameConfig, cutoff_ms: int) -> bool:
+    """Return whether a config's latest games have made training due, which would otherwise wait for another job."""
+    totals = state.totals.get(key)
+    if totals is None or not config.enabled or not config.training.is_independent:
+        return False
+    excess_games = totals.untrained_game_count - config.training.games_between
+    unique = generated_ids.build_unique_name(generated_ids.TRAINING, key)
+    if excess_games < 0 or unique in state.index.unique or not state.index.games.get(key):
+        return False
+    _, digest, _, games, _, _ = next(reversed(state.index.games[key]))
+    return games > excess_games and state.artifacts[digest].created_at_ms > cutoff_ms
+
+
+def _awaits_next_item(state: State, key: str, config: GameConfig, digest: str) -> bool:
+    """Return whether a controller will now queue an item with a candidate, in a config whose gate may be deferred."""
+    checks, _ = list_validation_items_and_next_name(state, key, digest)
+    if not checks and config.gate.baselines:
+        return True
+    if checks and not checks[-1].finished_at_ms:
+        return False
+    open_tests = (state.gauntlets[name] for name in state.index.open_tests.get(key, ()))
+    running_tests = [test.spec for test in open_tests if test.status is GauntletStatus.RUNNING]
+    own_test = next((test.gauntlet for test in running_tests if test.candidate == digest), "")
+    if own_test:
+        return own_test not in state.index.gauntlet_work
+    is_gate_free = all(state.models[test.candidate].status is not ModelStatus.CANDIDATE for test in running_tests)
+    if is_gate_free and may_start_gating_match(state, key, config):
+        return True
+    # Queued self-play items still have the previous model, and are about to be replaced.
+    return config.selfplay.played_by == "newest" and digest not in state.index.readers
 
 
 def _get_last_candidate_activity_time_ms(state: State, key: str, digest: str) -> int:

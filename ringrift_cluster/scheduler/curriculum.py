@@ -14,6 +14,7 @@ from statemachine.champions.periods import iter_line_of_champions
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.models.registry import find_gauntlet_that_promoted_model
+from statemachine.models.rejections import was_skipped
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -82,7 +83,7 @@ def _list_latest_evaluated_models(state: State, config: str, limit: int) -> list
     models = []
     for _, digest in reversed(state.index.models.get(config, ())):
         model = state.models[digest]
-        if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED):
+        if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED) and not was_skipped(model):
             models.append(model)
             if len(models) == limit:
                 break

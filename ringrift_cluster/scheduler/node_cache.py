@@ -119,6 +119,10 @@ class NodeCache:
 
         If many nodes are not cached yet, some of them are counted only in later passes.
         """
+        return sum(self.get_selfplay_job_capacities(state, needs).values())
+
+    def get_selfplay_job_capacities(self, state: State, needs: Needs) -> Mapping[str, int]:
+        """Return the same capacity by node."""
         targets = self._job_targets.setdefault(needs, {})
         if len(targets) < len(self._nodes):
             uncounted_nodes = (name for name in self._nodes if name not in targets)
@@ -126,7 +130,7 @@ class NodeCache:
                 targets[name] = count_selfplay_jobs_fitting_node(
                     state, self._nodes[name].peer, needs, self._get_max_jobs_per_gpu
                 )
-        return sum(targets.values())
+        return targets
 
     def _store_node(self, state: State, name: str, entry: _CachedNode) -> None:
         if name in self._nodes:

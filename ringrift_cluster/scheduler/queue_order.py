@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from heapq import heapify, heappop, heappush
 
-from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_gating_work_about_to_be_queued
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.fair_share import FairShareBalance, ShareTracker, UrgencyKey
 from statemachine.schema.work import Work
 
@@ -23,9 +23,9 @@ class QueueHeads:
     def __init__(self, balance: FairShareBalance) -> None:
         self._balance = balance
         self._heads_by_type: dict[tuple[bool, str], _WorkTypeQueueHeads] = {}
-        #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
-        #: resources.
-        self._hold_for_gating = is_gating_work_about_to_be_queued(balance.state)
+        #: If training or a gating evaluation is about to be queued, less urgent items are held so that they do not
+        #: take its resources.
+        self._holds_for_urgent_work = is_urgent_work_about_to_be_queued(balance.state)
 
     def add_head(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
@@ -49,7 +49,7 @@ class QueueHeads:
         if best_heads is None:
             return None
         critical_rank = best_key[0]
-        if self._hold_for_gating and critical_rank >= CriticalPathRank.TRAINING:
+        if self._holds_for_urgent_work and critical_rank >= CriticalPathRank.TRAINING:
             return None
         return best_heads.pop_most_urgent()
 

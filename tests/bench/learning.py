@@ -80,9 +80,10 @@ class Learner:
         """Train on the newest games as the cluster would after one `play`. Return the losses on the held-out games."""
         count, rules = self.sizes.games_between, self.config.training
         total = len(played) * count
+        totals = Totals(self.game.key, games=total, games_at_training=before)
         params = {
             **rules.stage.params,
-            **compute_scheduled_training_params(rules, Totals(self.game.key, games=total, games_at_training=before)),
+            **compute_scheduled_training_params(self.config, totals),
             **self.params,
         }
         used = -(-compute_window_size_in_games(rules, total) // count)

@@ -17,6 +17,7 @@ from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.sizing import resize_configs
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work
@@ -36,6 +37,7 @@ from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
 from tests.support.state_machine import digest_of
 
 POLICIES: Sequence[Callable[[State], list[Command]]] = (
+    resize_configs,
     queue_selfplay,
     place_work,
     preempt_selfplay,

@@ -132,6 +132,8 @@ def _learning(config: GameConfig, rate: float) -> GameConfig:
         games_between=4 * GAMES_A_JOB,
         window_games=16 * GAMES_A_JOB,
         params_by_games={},
+        # A job takes the same time for any number of games, so larger jobs would be free.
+        fixed_sizes=("games_per_job",),
         stage=replace(stage, params={**stage.params, "learning_rate": str(rate)}),
     )
     return replace(config, training=training, selfplay=replace(config.selfplay, ahead_games=0))

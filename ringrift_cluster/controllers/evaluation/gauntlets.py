@@ -102,7 +102,11 @@ def _conclude_or_continue(
     name = test.spec.gauntlet
     evidence = sprt_result.to_verdict_evidence(name)
     if sprt_result.verdict and check.may_conclude:
-        return [ConcludeGauntlet(name, sprt_result.verdict, evidence)]
+        verdict = ConcludeGauntlet(name, sprt_result.verdict, evidence)
+        is_rejected = sprt_result.verdict == GauntletStatus.REJECTED
+        if is_rejected and sprt.build_gauntlet_score_sample(test, calibration_sample).is_clear_loss:
+            return [add_reason_code(state.cluster, verdict, ReasonCode.CLEAR_LOSS)]
+        return [verdict]
     if is_book_of_gauntlet_exhausted(state, config, test):
         note = openings.describe_exhausted_book(state, name, sprt_result.games)
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))

@@ -28,6 +28,7 @@ from ringrift_cluster.controllers.work_items import (
     has_lost_input,
     is_artifact_lost,
 )
+from ringrift_cluster.scheduler.match_budget import may_start_routine_match
 from statemachine import generated_ids, queries
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.commands import Command
@@ -60,6 +61,8 @@ def queue_missing_rating_games(state: State) -> list[Command]:
         if not config.enabled or not champion:
             continue
         commands += _cancel_rating_games_with_lost_inputs(state, key)
+        if not may_start_routine_match(state, key, config):
+            continue
         baseline_items: list[Command] = []
         if not is_artifact_lost(state, champion):
             baseline_items = list(_queue_baseline_games(state, key, config, champion))

@@ -15,6 +15,7 @@ from statemachine import queries
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
@@ -39,6 +40,7 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     text = previous_settings[name][0] if name in previous_settings else state.settings[name].value
     config = settings_codec.decode_setting_json(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
+    config = apply_sizes(config, state.sizes[spec.parent].sizes if spec.parent in state.sizes else None)
     overrides = [
         OwnSetting(path, _format_value(new), _format_parent_value(state, branch, config, path))
         for path, new in _decode_overrides(branch)
@@ -101,7 +103,7 @@ def _get_params_scheduled_by_game_count(state: State, key: str, config: GameConf
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
-        return compute_scheduled_training_params(config.training, totals)
+        return compute_scheduled_training_params(config, totals)
     if stage == "selfplay":
         return get_params_scheduled_at_game_count(config.selfplay.params_by_games, totals.champion_game_count)
     return {}

@@ -6,6 +6,9 @@ An attempt is a branch that plays no self-play games and runs one job at a time:
                           ^                               |
                           +------- not accepted ----------+
 
+If the parent's stages are independent, its champion lags behind its head. The network must then win a second test,
+against the head.
+
 Every step follows from the cluster state, so a new leader continues an attempt. The `branches` controller ends an
 attempt that has used its budget or cannot train. `growth_rules` decides when an attempt starts.
 """
@@ -41,7 +44,8 @@ from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.networks import list_growth_attempts
 from statemachine.models.registry import UNGATED, may_skip_gating_match, participant_model_digest
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.models.training_line import find_head
+from statemachine.origins import add_test_origin, build_pipeline_origin, get_test_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
@@ -57,6 +61,8 @@ MAX_ABANDONED_TESTS = 3
 #: The champion's simulations per move in an equal-time test. With fewer, a network that is several times slower would
 #: hardly search at all. With more, the test would take a large part of the attempt's budget.
 MIN_SIMULATIONS, MAX_SIMULATIONS = 32, 128
+#: The stage in the origin of a test against the parent's head.
+HEAD_TEST = "head"
 
 
 def grow_stalled_networks(state: State) -> list[Command]:
@@ -124,14 +130,14 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
         if test.status is GauntletStatus.RUNNING and is_equal_time_test(state, test):
             return _advance_test(state, config, test, model, rival)
     tests = list_equal_time_tests(state, model.digest)
+    if any(get_review(test).needs_recheck for test in tests):
+        return []
+    won_test = _find_win_against_champion(tests, rival)
+    head = _find_head_beyond_champion(state, parent)
+    if won_test is not None and (not head or (_is_head_test(tests[-1]) and _is_won(tests[-1]))):
+        return [SwitchNetwork(won_test.spec.gauntlet)]
     if tests:
         latest = tests[-1]
-        review = get_review(latest)
-        if review.needs_recheck:
-            return []
-        is_current = participant_model_digest(latest.spec.opponent) == rival and not review.is_status_withdrawn
-        if latest.status is GauntletStatus.ACCEPTED and is_current:
-            return [SwitchNetwork(latest.spec.gauntlet)]
         if latest.status in (GauntletStatus.REJECTED, GauntletStatus.INCONCLUSIVE):
             return _train_again_or_give_up(state, attempt, config, model, latest)
         if latest.status is GauntletStatus.ABANDONED:
@@ -140,14 +146,37 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
                 return _end_attempt(attempt, BranchStatus.FAILED, f"the equal-time test could not be played: {note}")
             if state.now_ms < latest.finished_at_ms + RETEST_AFTER_MS:
                 return []
+    if won_test is not None:
+        rival = head
     if not is_available(state, rival):
         return []
     test_id = generated_ids.build_equal_time_test_id(attempt.branch, model.generation, len(tests))
     name = generated_ids.skip_taken_id(test_id, state.gauntlets, state.plans)
     opponent = f"{rival}@gumbel-mcts:{_choose_simulations(config)}"
     start = build_gating_match_command(config.gate, name, attempt.branch, model.digest, opponent, config.gate.cap_games)
-    origin = build_pipeline_origin(Purpose.EQUAL_TIME, generation=model.generation)
+    stage = HEAD_TEST if won_test is not None else ""
+    origin = build_pipeline_origin(Purpose.EQUAL_TIME, generation=model.generation, stage=stage)
     return [add_test_origin(state.cluster, start, origin)]
+
+
+def _is_head_test(test: Gauntlet) -> bool:
+    return get_test_origin(test).stage == HEAD_TEST
+
+
+def _is_won(test: Gauntlet) -> bool:
+    return test.status is GauntletStatus.ACCEPTED and not get_review(test).is_status_withdrawn
+
+
+def _find_win_against_champion(tests: list[Gauntlet], champion: str) -> Gauntlet | None:
+    """Return a model's latest test against a champion, if the model has won it and that champion is still current."""
+    test = next((test for test in reversed(tests) if not _is_head_test(test)), None)
+    return test if test and _is_won(test) and participant_model_digest(test.spec.opponent) == champion else None
+
+
+def _find_head_beyond_champion(state: State, key: str) -> str:
+    """Return the head of a config whose stages are independent, unless the head is the champion."""
+    head = find_head(state, key) if state.configs()[key].training.is_independent else None
+    return head.model if head is not None and head.model != queries.champion_digest(state, key) else ""
 
 
 def _choose_simulations(config: GameConfig) -> int:
@@ -157,13 +186,22 @@ def _choose_simulations(config: GameConfig) -> int:
 
 
 def _advance_test(state: State, config: GameConfig, test: Gauntlet, model: Model, rival: str) -> list[Command]:
-    if test.spec.candidate != model.digest or participant_model_digest(test.spec.opponent) != rival:
+    # The head moves with every generation, so its test keeps the model with which it began.
+    has_outdated_opponent = participant_model_digest(test.spec.opponent) != rival and not _is_head_test(test)
+    if test.spec.candidate != model.digest or has_outdated_opponent:
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, "a newer model has replaced a player")]
     commands = advance_gauntlet(state, config, test, urgent=False)
+    won_test: Gauntlet | None = test
+    if _is_head_test(test):
+        won_test = _find_win_against_champion(list_equal_time_tests(state, model.digest), rival)
+    elif _find_head_beyond_champion(state, state.index.growth_parents[model.config]):
+        won_test = None
+    if won_test is None:
+        return commands
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
             # The switch follows in the same batch, so that the end of the budget cannot come in between.
-            return [*commands, SwitchNetwork(test.spec.gauntlet)]
+            return [*commands, SwitchNetwork(won_test.spec.gauntlet)]
     return commands
 
 
@@ -175,4 +213,5 @@ def _train_again_or_give_up(
         reason = f"the larger network did not win at equal thinking time; its last score was +{won} ={drawn} -{lost}"
         return _end_attempt(attempt, BranchStatus.COMPLETED, reason)
     new_games = state.totals[attempt.spec.parent].games - state.totals[attempt.branch].games_at_training
-    return _queue_training(state, attempt, config) if new_games >= config.training.games_between else []
+    is_due = new_games >= state.configs()[attempt.spec.parent].training.games_between
+    return _queue_training(state, attempt, config) if is_due else []

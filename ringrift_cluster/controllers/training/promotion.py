@@ -24,8 +24,14 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     iter_leftover_items_of_ended_matches,
     rated_player_name,
 )
+from ringrift_cluster.controllers.training.overtaken import (
+    is_trained_by_pipeline,
+    list_overtaken_candidates,
+    skip_candidates,
+)
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.scheduler.match_budget import may_start_gating_match, may_start_routine_match
 from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
@@ -79,8 +85,14 @@ def run_gauntlets(state: State) -> list[Command]:
         for test in tests:
             if key not in state.paused_configs or not is_pipeline_test(test):
                 commands += _advance_gating_match(state, config, test)
-        if not tests and config.enabled:
-            commands += _promote_first_model_or_start_gating(state, key, config)
+        if not config.enabled or (tests and not config.training.is_independent):
+            continue
+        validated = _list_validated_candidates(state, key, config)
+        overtaken = list_overtaken_candidates(state, key, config, validated)
+        commands += skip_candidates(state, key, overtaken)
+        if not tests:
+            contenders = [digest for digest in validated if digest not in overtaken]
+            commands += _promote_first_model_or_start_gating(state, key, config, contenders)
     commands += _end_gating_matches_of_ended_branches(state)
     commands += recheck_gauntlets_with_voided_games(state)
     for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
@@ -158,10 +170,15 @@ def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> li
     return due_candidates
 
 
-def _promote_first_model_or_start_gating(state: State, key: str, config: GameConfig) -> list[Command]:
-    """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
+def _list_validated_candidates(state: State, key: str, config: GameConfig) -> list[str]:
     candidates = queries.candidate_digests(state, key)
-    validated = [digest for digest in candidates if explain_baseline_check_failure(state, key, config, digest) == ""]
+    return [digest for digest in candidates if explain_baseline_check_failure(state, key, config, digest) == ""]
+
+
+def _promote_first_model_or_start_gating(
+    state: State, key: str, config: GameConfig, validated: list[str]
+) -> list[Command]:
+    """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
     if not validated:
         return []
     champion = queries.champion_digest(state, key)
@@ -176,8 +193,16 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
                 evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
                 return [PromoteModel(config=key, model=digest, previous=champion, evidence=evidence)]
 
-    for digest in list_untested_candidates(state, key):
-        if digest in validated:
+    waiting = list_untested_candidates(state, key)
+    if config.training.is_independent:
+        # The pipeline may always have a new candidate, which must not keep the model of a user waiting.
+        retests = _list_candidates_to_retest(state, key, config)
+        waiting += [digest for digest in retests if not is_trained_by_pipeline(state, digest)]
+        waiting.sort(key=lambda digest: is_trained_by_pipeline(state, digest))
+    for digest in waiting:
+        if digest not in validated:
+            continue
+        if not is_trained_by_pipeline(state, digest) or may_start_gating_match(state, key, config):
             return [_build_gating_match(state, key, config, digest, champion)]
 
     if has_trained_last_generation(state, key):
@@ -187,7 +212,7 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
         inconclusive_tests = _find_inconclusive_gating_matches(state, key)
         for digest in reversed(validated):
             test = inconclusive_tests.get(digest)
-            if test is None or not is_available(state, digest):
+            if test is None or not is_available(state, digest) or not may_start_routine_match(state, key, config):
                 continue
             has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
             if has_champion_changed or _describe_changed_conditions(state, config, test):

@@ -21,13 +21,14 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
+from ringrift_cluster.scheduler.match_budget import may_start_routine_match
 from statemachine import generated_ids, queries
-from statemachine.commands import Command
+from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.models import RollbackModel
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.reviews import get_review
-from statemachine.feature_levels import REGRESSION_CHECKS
+from statemachine.feature_levels import INDEPENDENT_STAGES, REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.origins import add_test_origin, build_pipeline_origin
@@ -67,6 +68,8 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
         history = queries.champion_history(state, key)
         if len(history) < 2 or history[1] != predecessor_digest:
             return []
+        if not may_start_routine_match(state, key, config):
+            return []
         return _start_regression_check(state, config, champion, name, predecessor)
     if test.status is GauntletStatus.RUNNING:
         return _advance_regression_check(state, config, test, predecessor)
@@ -83,6 +86,8 @@ def _queue_ungated_champion_check_games(state: State, key: str, config: GameConf
     comparison, _ = check_ungated_champions_for_regression(state, key, config)
     unique = generated_ids.build_unique_name(generated_ids.WATCH, key)
     if comparison is None or comparison.is_regression or unique in state.index.unique:
+        return []
+    if not may_start_routine_match(state, key, config):
         return []
     model, reference = comparison.model.digest, comparison.reference.digest
     series = ItemSeries(generated_ids.build_ungated_check_stem(key, model, reference, comparison.games))
@@ -123,4 +128,8 @@ def _roll_back_champion(state: State, champion: Model, test: Gauntlet, predecess
     won, drawn, lost = wins_draws_losses(test.tally)
     result = f"{won + drawn / 2:g} points in {won + drawn + lost} games"
     reason = f"the model scored {result} against the previous champion in {test.spec.gauntlet}"
-    return [RollbackModel(champion.config, predecessor, champion.digest, reason)]
+    rollback = RollbackModel(champion.config, predecessor, champion.digest, reason)
+    if not state.cluster.supports(INDEPENDENT_STAGES):
+        return [rollback]
+    # The line of training treats this rollback differently from that of an operator.
+    return [AttributedCommand(build_pipeline_origin(Purpose.REGRESSION_CHECK, group=test.spec.gauntlet), rollback)]

@@ -1,16 +1,19 @@
 """Keeps self-play work items queued for each game config, and queues the creation of a new config's first model.
 
-The target number of unfinished items is the sum of the configs' `selfplay.stock` settings. If self-play runs on GPUs,
-jobs are sized by duration or the autoscaler fills its budget, the target is at least the cluster's job capacity plus
-one item per config, so that no node is idle. The total is divided among the configs according to their shares.
+The target number of unfinished items is the sum of the configs' `selfplay.stock` settings. If that size is
+automatic, self-play runs on GPUs, jobs are sized by duration or the autoscaler fills its budget, the target is at least
+the cluster's job capacity plus one item per config, so that no node is idle. The total is divided among the configs
+according to their shares.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 
 from executors.jobs.templates import derive_seed_from_id
+from ringrift_cluster.controllers.training.selfplay_model import choose_selfplay_model
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_defaults import add_default_inputs
 from ringrift_cluster.controllers.work_items import (
@@ -22,7 +25,12 @@ from ringrift_cluster.controllers.work_items import (
     get_params_scheduled_at_game_count,
 )
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
-from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
+from ringrift_cluster.scheduler.selfplay_limits import (
+    compute_mean_games_per_job,
+    compute_selfplay_job_limit,
+    count_games_waiting_for_training,
+    fills_cluster,
+)
 from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
@@ -36,6 +44,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Input, Needs
 from statemachine.work import availability
+from statemachine.work.window import has_collapsed
 
 
 def queue_selfplay(state: State) -> list[Command]:
@@ -50,7 +59,9 @@ def queue_selfplay(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in enabled.items():
         if champions[key]:
-            commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
+            model = choose_selfplay_model(state, key, config)
+            commands += _cancel_jobs_of_collapsed_models(state, key)
+            commands += _refill_queue(state, key, config, model, targets.get(key, 0) + unreachable_jobs[key])
         elif not any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
             commands += queue_initial_model_creation(state, key, config)
     return commands
@@ -84,20 +95,37 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         if config.selfplay.stock:
             configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
-    fills_budget = state.autoscaling.enabled and state.autoscaling.fill_budget
     games_per_job = compute_mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
         limits = {}
         for key, config in group.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
-            limits[key] = compute_selfplay_job_limit(state, key, config.selfplay, job_games)
+            limits[key] = compute_selfplay_job_limit(state, key, config, job_games)
         total = sum(config.selfplay.stock for config in group.values())
-        is_sized_by_duration = any(config.selfplay.job_ms for config in group.values())
-        if needs.gpus or fills_budget or is_sized_by_duration:
-            total = max(total, nodes.count_selfplay_job_capacity(state, needs) + len(group))
+        if any(fills_cluster(state, key) for key in group):
+            capacity = nodes.count_selfplay_job_capacity(state, needs)
+            total = max(total, capacity + len(group))
+            limits = {key: min(limit, _limit_jobs_before_turn(state, key, capacity)) for key, limit in limits.items()}
         shares = {key: nodes.share[key] for key in group}
         targets |= divide_items_among_configs_by_share(total, shares, limits)
     return targets
+
+
+def _limit_jobs_before_turn(state: State, key: str, capacity: int) -> float:
+    """Return the number of items with which the jobs on a GPU that training needs end at about the same time.
+
+    A job that started late would keep training waiting, while the rest of the GPU stays empty.
+    """
+    config, row = state.configs()[key], state.sizes.get(key)
+    if row is None or not row.sizes.takes_turns or not config.training.is_automatic("ahead_games"):
+        return math.inf
+    jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
+    own_jobs = [job for job in jobs if job.config == key and job.work_type == "selfplay"]
+    games = count_games_waiting_for_training(state, key, config) + sum(job.games or 0 for job in own_jobs)
+    late_from_ms = max((job.granted_at_ms for job in own_jobs), default=state.now_ms) + config.selfplay.job_ms // 4
+    is_too_late = games >= config.training.games_between and state.now_ms > late_from_ms
+    # A spare item would start as soon as any job ends.
+    return len(own_jobs) if is_too_late else max(capacity, 1)
 
 
 def divide_items_among_configs_by_share(
@@ -132,14 +160,29 @@ def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> 
     return [add_item_origin(state.cluster, item, origin)]
 
 
-def _refill_queue(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
+def _cancel_jobs_of_collapsed_models(state: State, key: str) -> list[Command]:
+    """Cancel the running self-play whose games training would not read."""
+    row = state.training_lines.get(key)
+    if row is None or row.collapse is None:
+        return []
+    jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
+    items = (state.work[job.work] for job in jobs if job.config == key and not job.rank)
+    return [
+        CancelWork(item.work, "the item's model has collapsed")
+        for item in items
+        if item.status in LIVE_WORK and has_purpose(item, Purpose.SELFPLAY) and has_collapsed(state, item.spec.model)
+    ]
+
+
+def _refill_queue(state: State, key: str, config: GameConfig, model: str, target: int) -> list[Command]:
     selfplay = config.selfplay
     group = state.index.group("selfplay", key)
-    lost_items = _list_items_with_lost_inputs(state, key, champion)
+    lost_items = _list_items_with_lost_inputs(state, key, model)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
     commands: list[Command] = [CancelWork(work=name, reason=reason) for name in lost_items]
-    outdated_items = sorted(set(_list_items_of_former_champions(state, key, champion)) - set(lost_items))
-    commands += [CancelWork(work=name, reason="the item's model is no longer the champion") for name in outdated_items]
+    outdated_items = sorted(set(_list_items_of_earlier_models(state, key, model)) - set(lost_items))
+    role = "the champion" if selfplay.played_by == "champion" else "the model that plays"
+    commands += [CancelWork(work=name, reason=f"the item's model is no longer {role}") for name in outdated_items]
     cancelled_count = len(commands)
 
     pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - cancelled_count
@@ -151,11 +194,12 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
 
     totals = state.totals.get(key)
     params = get_params_scheduled_at_game_count(selfplay.params_by_games, totals.champion_game_count if totals else 0)
-    if selfplay.job_ms and state.cluster.supports(SPEED_MEASUREMENT):
+    is_sized_at_start = selfplay.job_ms or config.training.is_automatic("games_per_job")
+    if is_sized_at_start and state.cluster.supports(SPEED_MEASUREMENT):
         params["games"] = speeds.AUTO
     else:
         params["games"] = str(selfplay.games_per_job)
-    inputs = (Input(name="model", digest=champion),)
+    inputs = (Input(name="model", digest=model),)
     stem = generated_ids.build_selfplay_stem(key)
     for offset in range(1, missing_count + 1):
         # The sequence number increases with every item, so names are never reused.
@@ -167,24 +211,24 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     return commands
 
 
-def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
-    """Return this controller's pending items whose former champion or heuristic weights are not available on any node.
+def _list_items_with_lost_inputs(state: State, key: str, model: str) -> list[str]:
+    """Return this controller's pending items whose earlier model or heuristic weights are not available on any node.
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
-    unavailable = filter_models_read_by_unfinished_work(state, key, availability.is_artifact_unavailable) - {champion}
+    unavailable = filter_models_read_by_unfinished_work(state, key, availability.is_artifact_unavailable) - {model}
     return _list_pending_pipeline_items_that_read(state, key, unavailable)
 
 
-def _list_items_of_former_champions(state: State, key: str, champion: str) -> list[str]:
-    """Return this controller's pending items that were queued before the champion changed.
+def _list_items_of_earlier_models(state: State, key: str, model: str) -> list[str]:
+    """Return this controller's pending items that were queued before `model` took over self-play.
 
     On a few cores, these items would play all games of the next generation with the weaker model.
     """
-    if not state.cluster.supports(CURRENT_CHAMPION_SELFPLAY) or availability.is_artifact_unavailable(state, champion):
+    if not state.cluster.supports(CURRENT_CHAMPION_SELFPLAY) or availability.is_artifact_unavailable(state, model):
         return []
     models = filter_models_read_by_unfinished_work(state, key, lambda state, digest: digest in state.models)
-    names = _list_pending_pipeline_items_that_read(state, key, models - {champion})
+    names = _list_pending_pipeline_items_that_read(state, key, models - {model})
     # An item that waits for a retry may have a checkpoint, and its failures must keep counting.
     return [name for name in names if not state.work[name].grants]
 

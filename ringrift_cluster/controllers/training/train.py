@@ -16,13 +16,15 @@ The training schedule follows the published methods of AlphaZero and KataGo:
 
 from __future__ import annotations
 
+import math
 from itertools import zip_longest
 
 from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
-from ringrift_cluster.controllers.training.window import compute_window_size_in_games
+from ringrift_cluster.controllers.training.throughput import count_games_fitting_memory
+from ringrift_cluster.controllers.training.window import count_games_of_generation, count_window_games
 from ringrift_cluster.controllers.work_items import (
     ItemSeries,
     build_stage_item,
@@ -56,7 +58,7 @@ from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.figures import Totals
 from statemachine.schema.training_lines import LineStep
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
-from statemachine.settings.game_configs import GameConfig, Stage, Training
+from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import chains
@@ -64,15 +66,13 @@ from statemachine.work.window import build_numbered_game_file_inputs, select_tra
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
-#: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
-BUCKET_CAPACITY = 4
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
 
 
 def queue_training(state: State) -> list[Command]:
-    """Queue one training job at a time per config, unless too many candidate models are waiting for a gating match."""
+    """Queue one training job at a time per config. In lockstep, training waits for the gating matches of candidates."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         totals = totals_with_shared_games(state, key)
@@ -85,9 +85,17 @@ def queue_training(state: State) -> list[Command]:
         is_due = totals.untrained_game_count >= config.training.games_between or _may_repeat_training(state, key)
         if not is_due or has_trained_last_generation(state, key):
             continue
-        if len(list_untested_candidates(state, key)) < config.training.max_candidates:
+        if not count_candidates_blocking_training(state, key, config):
             commands += build_training_items(state, key, config, totals)
     return commands
+
+
+def count_candidates_blocking_training(state: State, key: str, config: GameConfig) -> int:
+    """Return the number of candidates whose gating matches training waits for."""
+    if config.training.is_independent:
+        return 0
+    candidate_count = len(list_untested_candidates(state, key))
+    return candidate_count if candidate_count >= config.training.max_candidates else 0
 
 
 def find_training_with_unchanged_model(state: State, key: str) -> Work | None:
@@ -162,7 +170,10 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
         params[chains.NEXT_ITEM] = choose_stage_id(state, name, config.after_training[0].name)
-    params |= compute_scheduled_training_params(settings, totals)
+    # Steps for games that do not fit into memory would lengthen the job, and so enlarge the next generation further.
+    max_games = count_games_fitting_memory(state, key, config) if config.training.is_independent else math.inf
+    max_games = max(max_games, state.stored_configs[key].training.games_between)
+    params |= compute_scheduled_training_params(config, totals, max_games)
     training = build_stage_item(
         name,
         "training",
@@ -176,7 +187,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     items.append(add_item_origin(state.cluster, training, origin))
     items += _build_items_after_training(state, config, training, origin)
 
-    window_games = compute_window_size_in_games(settings, totals.champion_game_count)
+    window_games = count_window_games(config, totals)
     first_item = _attach_training_window(state, items[0], window_games)
     if first_item is None:
         return []
@@ -291,10 +302,12 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
     return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
 
 
-def compute_scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:
+def compute_scheduled_training_params(
+    config: GameConfig, totals: Totals, max_games: float = math.inf
+) -> dict[str, str]:
     """Return the training parameters that depend on the number of games played and override the stage's values."""
-    params = {}
+    rules, params = config.training, {}
     if rules.steps_per_thousand_games:
-        new_games = min(totals.untrained_game_count, BUCKET_CAPACITY * rules.games_between)
+        new_games = int(min(count_games_of_generation(config, totals), max_games))
         params["steps"] = str(max(1, new_games * rules.steps_per_thousand_games // 1_000))
     return params | get_params_scheduled_at_game_count(rules.params_by_games, totals.champion_game_count)

@@ -2,10 +2,39 @@
 
 from __future__ import annotations
 
-from statemachine.settings.game_configs import Training
+from statemachine.schema.figures import Totals
+from statemachine.settings.game_configs import GameConfig, Training
 
 #: The growth exponent of the training window (KataGo's `taper-window-exponent`).
 WINDOW_EXPONENT = 0.65
+#: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
+BUCKET_CAPACITY = 4
+
+
+def count_games_of_generation(config: GameConfig, totals: Totals) -> int:
+    """Return the number of new games for which the next training job takes optimizer steps."""
+    return min(totals.untrained_game_count, _count_games_of_largest_generation(config))
+
+
+def _count_games_of_largest_generation(config: GameConfig) -> int:
+    capacity = BUCKET_CAPACITY * config.training.games_between
+    return max(capacity, config.selfplay.ahead_games) if config.training.is_automatic("ahead_games") else capacity
+
+
+def count_window_games(config: GameConfig, totals: Totals) -> int:
+    """Return how many games the next training job reads. An automatic window holds at least a whole generation."""
+    games = compute_window_size_in_games(config.training, totals.champion_game_count)
+    if not config.training.is_automatic("window_games"):
+        return games
+    return max(games, config.training.games_between, count_games_of_generation(config, totals))
+
+
+def count_games_to_retain(config: GameConfig, totals: Totals, windows: int) -> int:
+    """Return the games of this many windows. The result does not fall when a training job takes the waiting games."""
+    games = compute_window_size_in_games(config.training, totals.champion_game_count)
+    if not config.training.is_automatic("window_games"):
+        return windows * games
+    return max(windows * max(games, config.training.games_between), _count_games_of_largest_generation(config))
 
 
 def compute_window_size_in_games(rules: Training, games: int) -> int:

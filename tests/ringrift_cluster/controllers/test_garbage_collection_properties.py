@@ -15,6 +15,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.models import KeepModel
 from statemachine.commands.plans import StartPlan
 from statemachine.errors import Done
+from statemachine.models.rejections import was_skipped
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Retention
@@ -142,10 +143,11 @@ def test_nothing_needed_is_deleted_and_nothing_else_is_kept_forever(seed: int) -
     assert [state.artifacts[digest] for digest in left - history.of_users] == []
     assert history.of_users <= state.artifacts.keys()
     for key in (GAME, *state.branches):
-        kept = [row.status for row in state.models.values() if row.config == key and row.digest in state.artifacts]
+        models = [row for row in state.models.values() if row.config == key and row.digest in state.artifacts]
+        kept = ["skipped" if was_skipped(row) else row.status for row in models]
         # One additional model of each status may be playing a match.
         assert kept.count("former") <= state.retention.former_models + 1
-        assert kept.count("rejected") <= state.retention.rejected_models + 1
+        assert max(kept.count("rejected"), kept.count("skipped")) <= state.retention.rejected_models + 1
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -161,8 +163,9 @@ def test_an_import_never_makes_a_played_file_expire(seed: int) -> None:
         history.run(1, acting=True)
         history.run_round()
         before, digest = expired_played(), digest_of(f"import {number}")
-        history.apply(AddGames(digest, 9, GAME, NODE, 10 ** history.rng.randint(0, 8)))
+        # No time passes, because the games of a finished branch expire with time.
+        history.apply(AddGames(digest, 9, GAME, NODE, 10 ** history.rng.randint(0, 8)), step_ms=0)
         assert expired_played() <= before
         if history.rng.random() < 0.7:
-            history.apply(RemoveArtifacts("a wrong count", (digest,)))
+            history.apply(RemoveArtifacts("a wrong count", (digest,)), step_ms=0)
             assert expired_played() <= before

@@ -137,7 +137,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
 @pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate-scheduling"))])
 def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -> None:
     """Training jobs and gating matches run first, and self-play still has time to produce the games that they need."""
-    fleet = Fleet(peers=1)
+    fleet = Fleet(peers=1, score=lambda work: 2 if work.startswith("gauntlet-") and "-g1-" not in work else 3)
     used = {"selfplay": 0, "training": 0, "evaluation": 0, "initial": 0}
     for _ in range(turns):
         fleet.run_policies()

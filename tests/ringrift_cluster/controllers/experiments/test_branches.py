@@ -206,7 +206,7 @@ def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_
 
 
 def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
-    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=28_000))
     for _ in range(60):
         fleet.run_policies()
         fleet.send_heartbeats(step_ms=2_000)
@@ -215,4 +215,4 @@ def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
             break
     assert row.status is BranchStatus.COMPLETED
     assert "no such rate" in row.reason
-    assert pytest.approx(20_000 / 3_600_000, rel=0.01) in list(numbers_in(row.reason))
+    assert pytest.approx(28_000 / 3_600_000, rel=0.01) in list(numbers_in(row.reason))

@@ -25,7 +25,7 @@ from statemachine.schema.configs import ConfigControl
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.settings import Machine
 from statemachine.types import Evidence, Needs
-from tests.support.growth import ATTEMPT, KEY, LOSES, NETWORK, WINS, GrowingFleet, build_growing_config
+from tests.support.growth import ATTEMPT, DRAWS, KEY, LOSES, NETWORK, WINS, GrowingFleet, build_growing_config
 from tests.support.state_machine import change_setting
 
 SMALL, LARGE = NetworkSize(4, 0), NetworkSize(16, 2)
@@ -255,3 +255,24 @@ def test_the_default_maximum_fits_the_reserved_gpu_memory():
     small_board, large_board = (choose_growth_limit(NetworkSize(96, 8), cells, 512, needs) for cells in (64, 361))
     assert small_board.max_channels > large_board.max_channels == 96
     assert estimate_training_bytes(NetworkSize(small_board.max_channels, small_board.max_blocks), 64, 512) < 3 * GIB
+
+
+@pytest.mark.parametrize("beats_head", [True, False])
+def test_a_larger_network_must_also_beat_the_head_of_independent_stages(beats_head: bool) -> None:
+    fleet = GrowingFleet()
+    fleet.change_config(training=replace(fleet.config.training, pacing="independent"))
+    fleet.gating_score = DRAWS
+    score_match = fleet.score
+
+    def score_against_head(work: str) -> int:
+        test = fleet.state.gauntlets[fleet.state.work[work].spec.gauntlet]
+        is_against_head = "equal-time" in work and not test.spec.opponent.startswith(fleet.champion)
+        return LOSES if is_against_head and not beats_head else score_match(work)
+
+    fleet.score = score_against_head
+    attempt = fleet.run_until_attempt_ends()
+    tests = [test for test in fleet.state.gauntlets.values() if test.spec.config == attempt.branch]
+    assert [test.status for test in tests[:2]] == ["accepted", "accepted" if beats_head else "rejected"]
+    assert tests[0].spec.opponent != tests[1].spec.opponent
+    assert (attempt.taken_over is not None) is beats_head
+    assert fleet.refused == []

@@ -13,6 +13,7 @@ from ringrift_cluster.controllers.experiments.heuristics import (
     start_ab_tests_of_new_weights,
 )
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE, compute_score_from_win_counts
+from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
@@ -87,6 +88,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     assert [(one.name, one.digest) for one in evaluation.inputs] == [("b", first)]
     assert evaluation.params["participant_b"] == player_name_for_weights(first)
     assert "engine" not in evaluation.params or "heuristic" not in evaluation.params["engine"]
+    tuning.apply(*queue_selfplay(tuning.state))
     waiting = [row for row in tuning.state.work.values() if first in [one.digest for one in row.spec.inputs]]
     tuning.apply(*(DropHolder(first, holder) for holder in tuning.state.artifacts[first].holders))
     tuning.run_policies()

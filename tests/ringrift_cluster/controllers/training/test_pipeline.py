@@ -14,7 +14,7 @@ from tests.support.fleet import POLICIES, Fleet
 
 def test_a_fresh_cluster_reaches_its_first_promotions_without_help() -> None:
     fleet = Fleet()
-    for _ in range(120):
+    for _ in range(200):
         fleet.run_round()
         if all(t.promotions >= 2 for t in fleet.state.totals.values()) and len(fleet.state.totals) == 3:
             break
@@ -81,7 +81,8 @@ def test_evaluations_that_fail_promote_nobody_and_hold_nothing_up() -> None:
 
 
 def test_every_champion_gets_a_rating_against_the_pinned_baseline() -> None:
-    fleet = Fleet(peers=6)  # Rating games use only the capacity that gating matches leave free.
+    # Rating games use only the machine time that gating matches leave, and a gate that always promotes leaves none.
+    fleet = Fleet(peers=6, score=lambda work: 2 if work.startswith("gauntlet-") and "-g3-" in work else 3)
 
     def rated(key: str) -> int:
         """Count the players of a config that have completed their games against the baseline."""

@@ -18,6 +18,7 @@ from statemachine.schema.cluster import Event
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
+from statemachine.tallies import total_games
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 
@@ -36,10 +37,11 @@ def watches(fleet: Fleet) -> list[str]:
 
 def weak_once(fleet: Fleet) -> str:
     """Run until the first promoted model is rolled back to the untrained model, and return the model that lost."""
-    for _ in range(100):
-        if rollbacks(fleet):
-            break
-        fleet.run_round()
+    # A second promotion would make the regression check unnecessary.
+    score = fleet.score
+    fleet.score = lambda work: 2 if work.startswith("gauntlet-") and "-g1-" not in work else score(work)
+    run_until(fleet, lambda: rollbacks(fleet))
+    fleet.score = score
     return rollbacks(fleet)[0].detail["previous"]
 
 
@@ -47,7 +49,9 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     fleet = Fleet(peers=WIDE, score=lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 3)
     loser = weak_once(fleet)
     (event,) = rollbacks(fleet)
-    assert {100, 400} <= numbers_in(event.detail["reason"])
+    (check,) = (test for name, test in fleet.state.gauntlets.items() if name.startswith(f"watch-{KEY}-g1-"))
+    games = total_games(check.tally)
+    assert {games / 4, games} <= numbers_in(event.detail["reason"])
     assert f"watch-{KEY}-g1-" in event.detail["reason"]
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert "rolled_back" in [alarm.kind for alarm in active_alarms(fleet.state)]
@@ -103,7 +107,7 @@ def take_back_branch_during_check(fleet: Fleet) -> str:
     fleet.apply(StartBranches((BranchSpec(branch, KEY, "trial"),)))
     run_until(fleet, lambda: fleet.state.totals.get(branch) and fleet.state.totals[branch].promotions)
     fleet.apply(TakeOverBranch(branch, "it is stronger"))
-    fleet.run_policies()
+    run_until(fleet, lambda: list_running_checks(fleet))
     (check,) = list_running_checks(fleet)
     fleet.apply(TakeBackBranch(branch, "it is slower"))
     return check

@@ -21,7 +21,7 @@ from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, STRICT_DEPENDENC
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
-from statemachine.settings.game_configs import Stage, Step, Training
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
@@ -302,28 +302,21 @@ def test_the_window_grows_with_the_games_played_and_more_slowly_the_more_there_a
     assert compute_window_size_in_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
 
 
+def schedule_params(rules: Training, games: int, games_at_training: int = 0) -> dict[str, str]:
+    config = GameConfig(Stage("run"), Selfplay(Stage("run")), rules, Gate(Stage("run")))
+    return compute_scheduled_training_params(config, Totals(CONFIG, games=games, games_at_training=games_at_training))
+
+
 def test_steps_scale_with_new_games_and_the_excess_is_dropped() -> None:
     rules = Training(Stage("run"), games_between=200, steps_per_thousand_games=500)
-    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {
-        "steps": "100"
-    }
-    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {
-        "steps": "150"
-    }
-    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {
-        "steps": "400"
-    }
-    assert (
-        compute_scheduled_training_params(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
-    )
+    assert [schedule_params(rules, games, 800)["steps"] for games in (1_000, 1_100, 90_000)] == ["100", "150", "400"]
+    assert schedule_params(replace(rules, steps_per_thousand_games=0), 1_000) == {}
 
 
 def test_parameters_hold_from_their_number_of_games_until_others_follow() -> None:
     rates = {10_000: {"learning_rate": "0.001"}, 500: {"learning_rate": "0.003", "batch_size": "64"}}
     rules = Training(Stage("run"), params_by_games=rates)
-    found = [
-        compute_scheduled_training_params(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)
-    ]
+    found = [schedule_params(rules, games) for games in (499, 500, 9_999, 10_000)]
     assert found == [{}, rates[500], rates[500], {"learning_rate": "0.001", "batch_size": "64"}]
 
 

@@ -1,0 +1,223 @@
+"""Adjusts the automatic sizes of each config to its machines, its programs and its age.
+
+    job          long enough to hide the start-up: five times the start-up in a young config, twenty times later
+    generation   at least the games of one job per slot; later also long enough to hide the start-up of training and
+                 of the matches that each generation needs. A training job takes all games that are waiting.
+    steps        fewer per game if the trainer cannot keep up, down to one sample per position
+    lead         enough games to keep every slot whose games the trainer can use busy while the trainer runs
+
+Measurements are noisy, so a size changes only if its target has moved far from the current value.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
+from ringrift_cluster.controllers.training import throughput
+from ringrift_cluster.controllers.training.throughput import SelfplayFleet, Trainer
+from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
+from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
+from statemachine.accounting.job_sizes import count_games_allowed_by_age
+from statemachine.accounting.pause_limits import measure_use
+from statemachine.commands import Command
+from statemachine.commands.configs import LimitKind, ResizeConfig
+from statemachine.jobs.timings import MAX_TRAINING_START_MS
+from statemachine.schema.branches import BranchStatus
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.types import MAX_COUNT, Sizes
+
+#: The duration of a self-play job as a multiple of its start-up, in a young and in a mature config.
+MIN_JOB_TO_START_RATIO, MATURE_JOB_TO_START_RATIO = 5, 20
+#: The same for a job of a match. Longer jobs would play many games after the verdict.
+MATCH_JOB_TO_START_RATIO = 4
+#: A young config's jobs are not shortened below this duration, and no job is lengthened beyond the other.
+SHORT_JOB_MS, MAX_JOB_MS = 20_000, 1_800_000
+#: A generation ends with a whole job, so a longer job would make it much larger than planned.
+MIN_JOBS_PER_GENERATION = 2
+#: Jobs are long enough that the whole fleet completes at most one in this time.
+MIN_COMPLETION_INTERVAL_MS = 200
+#: The share of a mature config's machine time for the start-up of training and of the required matches.
+GENERATION_START_SHARE = 0.022
+#: Hiding the start-up does not lengthen a generation beyond this time, on the config's share of the machines.
+MAX_GENERATION_MS = 7_200_000
+#: A branch, or a member of a population, has time for at least this many generations.
+MIN_GENERATIONS_PER_BUDGET = 20
+#: Running jobs exceed a limit, so jobs are short once this part of the limit has been used.
+SHORT_JOBS_FROM_USE = 0.8
+#: A size grows if its target is larger by the first factor, and shrinks if the target is smaller by the second.
+GROWTH_FACTOR, SHRINK_FACTOR = 1.2, 1.6
+#: The lead exceeds the games in flight by this factor, so that a finished job has a queued successor.
+LEAD_MARGIN = 1.3
+#: Self-play continues for this many durations of training, because training also waits for a node and for its files.
+TRAINING_MARGIN = 3
+
+
+def resize_configs(state: State) -> list[Command]:
+    """Adjust the jobs, the generations and the lead of self-play to the measured speeds of the current machines."""
+    configs = {key: config for key, config in state.configs().items() if config.enabled}
+    keys = [key for key, config in configs.items() if config.training.is_independent and key in state.timings]
+    if not keys:
+        return []
+    nodes = get_node_cache(state)
+    nodes.refresh(state)
+    shares = compute_machine_shares(state, configs)
+    commands: list[Command] = []
+    for key in keys:
+        if state.find_owner_of_sizes(key) != key:
+            continue
+        current = state.sizes[key].sizes if key in state.sizes else Sizes()
+        sizes = _choose_sizes(state, key, current, nodes, shares[key])
+        if sizes != current:
+            commands.append(ResizeConfig(key, sizes))
+    return commands
+
+
+def compute_machine_shares(state: State, configs: Mapping[str, GameConfig]) -> dict[str, float]:
+    """Return each config's part of the GPUs or CPU slots, by its weight. Actual shares vary too much for sizing."""
+    weights: dict[bool, dict[str, float]] = {True: {}, False: {}}
+    for key, config in configs.items():
+        root = state.index.root_config(key)
+        family = [configs[name] for name in (root, *state.index.branches.get(root, ())) if name in configs]
+        part_of_family = max(config.weight, 1) / sum(max(member.weight, 1) for member in family)
+        uses_gpus = state.resource_needs(config.selfplay.stage).gpus > 0
+        weights[uses_gpus][key] = max(configs.get(root, config).weight, 1) * part_of_family
+    return {key: weight / sum(pool.values()) for pool in weights.values() for key, weight in pool.items()}
+
+
+def _choose_sizes(state: State, key: str, current: Sizes, nodes: NodeCache, share: float) -> Sizes:
+    config = state.stored_configs[key]
+    fleet = throughput.measure_selfplay_fleet(state, key, config, nodes)
+    if fleet is None:
+        return current
+    growth_games = min(count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key))
+    busy_part = min(share, (current.usable_jobs or fleet.slots) / fleet.slots)
+    job_games = growth_games / max(busy_part * fleet.slots, MIN_JOBS_PER_GENERATION)
+    job_ms = _choose_job_ms(state, key, current, fleet, job_games)
+    fleet_rate = fleet.estimate_games_per_ms(job_ms)
+    training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
+    # While the trainer runs, the config has fewer machines for self-play.
+    rate_beside_training = fleet_rate * max(share - training_slots / fleet.slots, 0)
+    steps_percent = _choose_steps_percent(state, key, current, rate_beside_training)
+    trainer = throughput.measure_trainer(state, key, config, state.totals[key], steps_percent)
+
+    if trainer is None and config.training.steps_per_thousand_games:
+        # A large fleet would otherwise give the first training job hours of steps for games of an untrained model.
+        return Sizes(job_ms=job_ms)
+
+    usable_jobs = math.inf
+    if trainer is not None and trainer.is_limit_known:
+        # Self-play that takes turns with training on the same machines needs all of them during its turn.
+        usable_jobs = fleet.slots * trainer.max_games_per_ms / fleet_rate + training_slots
+    usable_part = min(usable_jobs / fleet.slots, 1)
+    games_in_flight = fleet.count_games_in_flight(job_ms)
+    games_between = initial_games = config.training.games_between
+    lead_games = games_in_flight * (usable_part + 1 / fleet.slots)
+    if trainer is not None:
+        games = min(_count_games_to_hide_starts(state, key, trainer), growth_games)
+        games = min(games, fleet_rate * share * MAX_GENERATION_MS)
+        games = min(max(games, games_in_flight * min(share, usable_part)), trainer.max_games)
+        games_between = _settle(current.games_between or initial_games, max(games, initial_games))
+        if games_between > max(GROWTH_FACTOR * trainer.max_games, initial_games):
+            games_between = math.ceil(max(games, initial_games))
+        training_ms = TRAINING_MARGIN * trainer.estimate_duration_ms(games_between)
+        games_during_training = min(fleet_rate * training_ms, trainer.largest_generation)
+        lead_games += max(games_during_training - games_between, 0)
+    return Sizes(
+        job_ms=job_ms,
+        games_between=games_between,
+        lead_games=_settle(current.lead_games, max(LEAD_MARGIN * lead_games, initial_games)),
+        steps_percent=steps_percent,
+        groups_per_job=_choose_groups_per_job(state, key, current),
+        usable_jobs=0 if usable_jobs == math.inf else _settle(current.usable_jobs, usable_jobs + 1, GROWTH_FACTOR),
+        takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
+    )
+
+
+def _settle(current: int, target: float, shrink_factor: float = SHRINK_FACTOR) -> int:
+    """Return the current value unless the target is far from it."""
+    if current and current / shrink_factor <= target <= current * GROWTH_FACTOR:
+        return current
+    return math.ceil(min(target, MAX_COUNT))
+
+
+def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet, max_games: float) -> int:
+    """Return the duration of a job, or 0 for the config's own number of games. Its age allows `max_games`."""
+    config = state.stored_configs[key]
+    selfplay = config.selfplay
+    if not config.training.is_automatic("games_per_job"):
+        return selfplay.job_ms
+    initial_ms = selfplay.job_ms or int(fleet.count_games_in_flight(0) / fleet.estimate_games_per_ms(0))
+    short_ms = max(
+        min(initial_ms, SHORT_JOB_MS), MIN_JOB_TO_START_RATIO * fleet.start_ms, fleet.slots * MIN_COMPLETION_INTERVAL_MS
+    )
+    mature_ms = short_ms if _is_near_limit(state, key) else max(initial_ms, MATURE_JOB_TO_START_RATIO * fleet.start_ms)
+    young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
+    timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
+    max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
+    job_ms = _settle(current.job_ms or initial_ms, min(max(min(young_ms, mature_ms), short_ms), max_ms))
+    is_unchanged = not current.job_ms and job_ms == initial_ms
+    return selfplay.job_ms if is_unchanged else job_ms
+
+
+def _is_near_limit(state: State, key: str) -> bool:
+    control = state.config_controls.get(state.index.root_config(key))
+    return control is not None and any(
+        measure_use(state, control, limit, state.now_ms) >= SHORT_JOBS_FROM_USE * limit.amount
+        for limit in control.limits
+        if limit.kind is not LimitKind.GENERATIONS
+    )
+
+
+def _estimate_games_per_machine_ms(state: State, key: str) -> float:
+    account = state.timings[key].selfplay_time
+    return account.count_milli / 1_000 / max(account.machine_ms, 1)
+
+
+def _count_games_allowed_by_budgets(state: State, key: str) -> float:
+    """Return the largest generation with which the running branches of a config's family train often enough."""
+    root = state.index.root_config(key)
+    branches = [row for row in state.index.branches.get(root, {}).values() if row.status is BranchStatus.RUNNING]
+    budgets_ms = [branch.spec.machine_ms for branch in branches if branch.spec.machine_ms and not branch.growth]
+    populations = filter(None, (state.populations.get(f"{root}.{branch.spec.group}") for branch in branches))
+    budgets_ms += [population.spec.machine_ms // len(population.spec.members) for population in populations]
+    if not budgets_ms:
+        return math.inf
+    return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * _estimate_games_per_machine_ms(state, key)
+
+
+def _count_games_to_hide_starts(state: State, key: str, trainer: Trainer | None) -> float:
+    """Return the size of a generation in which starting its training and its matches takes only a small share."""
+    timings = state.timings[key]
+    generations = timings.training_time.count_milli / 1_000
+    if trainer is None or not generations:
+        return 0
+    needs = state.resource_needs(state.stored_configs[key].training.stage)
+    training_ms = min(trainer.start_ms, MAX_TRAINING_START_MS) * max(needs.gpus, 1) * needs.nodes
+    start_ms = training_ms + timings.required_match_time.start_ms / generations
+    return start_ms / GENERATION_START_SHARE * _estimate_games_per_machine_ms(state, key)
+
+
+def _choose_steps_percent(state: State, key: str, current: Sizes, games_per_ms: float) -> int:
+    """Return the most optimizer steps per game with which the trainer keeps up with self-play."""
+    config, totals = state.stored_configs[key], state.totals[key]
+    trainer = throughput.measure_trainer(state, key, config, totals, 100)
+    if trainer is None or trainer.min_games or not games_per_ms:
+        return 100
+    start_share = max(1 - throughput.MAX_TRAINING_WORK_SHARE, games_per_ms * trainer.start_ms / trainer.max_games)
+    percent = max(100 * (1 - start_share) / (games_per_ms * trainer.game_ms), 1)
+    settled_percent = _settle(current.steps_percent, percent, GROWTH_FACTOR)
+    return min(max(settled_percent, throughput.compute_min_steps_percent(state, config, totals)), 100)
+
+
+def _choose_groups_per_job(state: State, key: str, current: Sizes) -> int:
+    """Return the size of a match job that hides its start-up, while two jobs still fit into one gating match."""
+    config, timings = state.stored_configs[key], state.timings[key]
+    if timings.matches is None or not state.totals[key].promotions:
+        return 0
+    estimate = estimate_duration(timings.matches, get_selfplay_fixed_ms(timings))
+    games = min(estimate.estimate_size(MATCH_JOB_TO_START_RATIO * estimate.start_ms), config.gate.cap_games // 2)
+    initial_groups = config.gate.groups_per_job
+    return _settle(current.groups_per_job or initial_groups, max(games // games_per_group(config), initial_groups))
