@@ -10,6 +10,7 @@ from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gaun
 from ringrift_cluster.protocol.tables import GatingSummary, ModelRow
 from statemachine.models.names import format_model_name
 from statemachine.models.registry import get_failed_gauntlets_of_candidate
+from statemachine.models.rejections import was_skipped
 from statemachine.models.training_line import find_head
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model
@@ -50,6 +51,7 @@ def _build_row(state: State, model: Model, test: Gauntlet | None, names: dict[st
         parent_name=names[model.parent],
         gating=gating,
         note=_describe_decision(model).partition("\n")[0][:MAX_NOTE_CHARS],
+        skipped=was_skipped(model),
     )
 
 

@@ -13,7 +13,7 @@ import { championLine, eloChart, rangeButtons } from "./elo_chart.js";
 import { withJobLinks } from "./job_names.js";
 import { isBaselineMetric, pairMetrics, readRuns } from "./losses.js";
 import { modelsAddress, statusBadge } from "./model_widgets.js";
-import { configBadge, stageList } from "./pipeline.js";
+import { bottleneckNote, configBadge, stageList } from "./pipeline.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { capitalize, capitalizeMessage, formatDuration, formatRating, formatTime, join, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
 import { definitionList, scrollable } from "./widgets.js";
@@ -130,7 +130,7 @@ export const config = {
           isEvaluationOnly && h("a", { class: "button", href: withParams("#tests", { config: name }) }, "View tests"),
           h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && modelButton(champion.model, "Download champion"),
           hasScope("submit") && rows.length > 0 && h("a", { class: "button", href: `#cup/${encodeURIComponent(name)}` }, "Tournament …"), row && pauseButton(row))),
-      row?.stages.length > 0 && card("pipeline", stageList(row)),
+      row?.stages.length > 0 && card("pipeline", stageList(row), bottleneckNote(row)),
       (!isEvaluationOnly || rows.length > 0) && card("elo",
         h("header", { class: "view-header" }, ratingSummary(history) || h("h2", null, "Elo"), rangeButtons()),
         eloChart(lines, { width: cardWidth(), height: innerWidth > 600 ? 280 : 220, unit: "" }),

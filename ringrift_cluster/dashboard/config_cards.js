@@ -6,7 +6,7 @@ import { branchesLink } from "./branch_groups.js";
 import { cardWidth } from "./cards.js";
 import { explainPeriodMarks } from "./champions.js";
 import { championLine, describeGain, eloChart, eloSparkline, selectTimeRange } from "./elo_chart.js";
-import { STAGE_TITLES, configBadge, findProblem, stageBadge, stageList } from "./pipeline.js";
+import { STAGE_TITLES, bottleneckNote, configBadge, findProblem, stageBadge, stageList } from "./pipeline.js";
 import { hasScope, store } from "./polling.js";
 import { recentGame } from "./recent_game.js";
 import { capitalizeMessage, formatRating, join, margin95, number, pluralize, signed } from "./text.js";
@@ -55,6 +55,7 @@ export function configCard({ row, history, branchRows }, kind) {
       h("div", { class: "elo" }, ratingSummary(history), eloChart([championLine(history, kind)], { width: cardChartWidth(), height: history.champion ? 200 : 230, unit: "" }), marks && h("p", { class: "dim" }, marks)),
       row.stages.length ? stageList(row) : h("p", { class: "empty" }, "This node has not reported the state of the pipeline."),
       recentGame(config)),
+    row.bottleneck?.kind !== "selfplay" && bottleneckNote(row),
     branchList(config, branchRows));
 }
 

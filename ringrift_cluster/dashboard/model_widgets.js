@@ -20,7 +20,8 @@ export const modelLink = (digest, name) => h("a", { href: `#model/${digest}` }, 
 export const modelsAddress = (config) => `#models/${encodeURIComponent(config)}`;
 export const compareAddress = (config, a, b) => withParams(`#compare/${encodeURIComponent(config)}`, { a, b });
 
-export function statusBadge({ status, gating }) {
+export function statusBadge({ status, gating, skipped }) {
+  if (skipped) return badge("skipped", "skipped", "neutral");
   if (status === "candidate" && gating?.result === "running") return badge("running", "gating");
   if (status === "former") return badge(status, h("span", null, "former", h("span", { class: "long-form" }, " champion")));
   return badge(status, status, status === "candidate" ? "waiting" : undefined);

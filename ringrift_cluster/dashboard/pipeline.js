@@ -51,3 +51,14 @@ const stageItem = (stage, config) => h("li", { key: stage.stage, class: `stage $
   detailLine(stage));
 
 export const stageList = ({ config, stages }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config)));
+
+const TIME_TITLES = { selfplay: "self-play", training: "training", matches: "matches", startup: "start-up" };
+
+/** Say what limits a config, what would help, and how its machine time divides. */
+export function bottleneckNote({ bottleneck }) {
+  if (!bottleneck) return null;
+  const shares = bottleneck.machine_time && Object.entries(TIME_TITLES).map(([name, title]) => `${title} ${bottleneck.machine_time[name]} %`);
+  return h("div", { class: "bottleneck", "data-bottleneck": bottleneck.kind },
+    h("p", null, h("strong", null, `Limited by ${bottleneck.summary}. `), withJobLinks(capitalizeMessage(`${bottleneck.advice}.`))),
+    shares && h("p", { class: "dim" }, `Machine time: ${shares.join(", ")}`));
+}

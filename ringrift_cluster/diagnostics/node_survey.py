@@ -14,7 +14,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.critical_path import is_gating_work_about_to_be_queued
+from ringrift_cluster.scheduler.critical_path import is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
@@ -62,8 +62,8 @@ class SchedulingForecast:
         return assignments
 
     @cached_property
-    def expects_gating_work(self) -> bool:
-        return is_gating_work_about_to_be_queued(self._state)
+    def expects_urgent_work(self) -> bool:
+        return is_urgent_work_about_to_be_queued(self._state)
 
 
 class NodeRestrictions(NamedTuple):
@@ -167,8 +167,8 @@ class NodeSurvey:
         name, forecast = peer.peer, self._forecast
         assignment = forecast.assignment_by_node.get(name)
         if assignment is None or self.is_free_after_next_pass(peer):
-            if forecast.expects_gating_work:
-                return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
+            if forecast.expects_urgent_work:
+                return Obstacle("verdict", "training or a new model's next match is about to be queued and runs first")
             other_count = len(forecast.next_pass.allocations)
             return Obstacle(
                 "turn", f"{other_count} other {'item is' if other_count == 1 else 'items are'} scheduled first"

@@ -6,9 +6,10 @@ from bisect import bisect_left
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.branches import describe_settings_conflict
-from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
+from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
 from ringrift_cluster.controllers.training.train import (
     choose_stage_id,
+    count_candidates_blocking_training,
     find_training_with_unchanged_model,
     find_unfinished_training_item,
 )
@@ -22,6 +23,8 @@ from ringrift_cluster.controllers.work_items import (
 from ringrift_cluster.diagnostics import bad_games
 from ringrift_cluster.diagnostics.config_advice import describe_config_change
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
+from ringrift_cluster.scheduler.match_budget import may_start_gating_match
+from ringrift_cluster.scheduler.selfplay_limits import count_games_waiting_for_training
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.alarms.failing import find_selfplay_failures
@@ -68,7 +71,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
             return f"the initial model exists and is checked against {opponent} before it is used"
         return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
     if name == "evaluation":
-        return _explain_idle_evaluation(state, key)
+        return _explain_idle_evaluation(state, key, config)
     if has_trained_last_generation(state, key):
         return "the generations limit is reached; the config pauses when its last model has been evaluated"
     totals = totals_with_shared_games(state, key)
@@ -80,6 +83,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
             return failing.describe_throttling_and_last_error(state.now_ms)
         if target_message := describe_if_target_elo_reached(state, key):
             return target_message
+        new_games = count_games_waiting_for_training(state, key, config)
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
             if state_message := _explain_wait_for_training_state(state, key):
                 return f"self-play is paused until the next training job, which is {state_message}"
@@ -89,12 +93,11 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
                     or f"see `ringrift-node work show {failed.work}`"
                 )
                 return f"{failed.work} failed (games waiting for training: {new_games}): {hint}"
-            advice = describe_config_change(state, key, "selfplay.ahead_games", "N")
             games_limit = config.selfplay.ahead_games
-            return (
-                f"self-play is paused until the next training job (new games: {new_games}, limit: {games_limit}); "
-                f"to raise the limit, {advice}"
-            )
+            pause = f"self-play is paused until the next training job (new games: {new_games}, limit: {games_limit})"
+            if config.training.is_automatic("ahead_games"):
+                return pause
+            return f"{pause}; to raise the limit, {describe_config_change(state, key, 'selfplay.ahead_games', 'N')}"
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := find_unfinished_training_item(state, key):
         if not has_purpose(training, Purpose.TRAINING):
@@ -114,7 +117,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return wait
     if not queries.champion_digest(state, key) and key not in state.index.models:
         return "waiting for the first model"
-    if (waiting := len(list_untested_candidates(state, key))) >= config.training.max_candidates:
+    if waiting := count_candidates_blocking_training(state, key, config):
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
     if find_head(state, key) is None:
         return "waiting for a champion whose file is on a reachable node; see `ringrift-node status`"
@@ -126,16 +129,16 @@ def _explain_wait_for_training_state(state: State, key: str) -> str:
     return f"waiting because {wait.cause}; {wait.advice}" if wait is not None else ""
 
 
-def _explain_idle_evaluation(state: State, key: str) -> str:
+def _explain_idle_evaluation(state: State, key: str, config: GameConfig) -> str:
     running = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
     if running:
         games = total_games(running[0].tally)
         return f"{running[0].spec.gauntlet} has played {games} game{'s' * (games != 1)}; more will be queued shortly"
-    return (
-        "candidate models are awaiting evaluation"
-        if queries.candidate_digests(state, key)
-        else "waiting for a candidate"
-    )
+    if not queries.candidate_digests(state, key):
+        return "waiting for a candidate"
+    if may_start_gating_match(state, key, config):
+        return "candidate models are awaiting evaluation"
+    return "matches have used their share of the machine time; the newest candidate is tested later"
 
 
 def build_low_gating_game_limit_warning(state: State, key: str, config: GameConfig) -> str:

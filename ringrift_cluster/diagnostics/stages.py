@@ -123,7 +123,8 @@ class _StageInspector:
             summary = f"{self._name_model(test.spec.candidate)}: {games}, LLR {progress.llr:z.1f}"
             stage = replace(stage, summary=summary, gating=progress)
         elif candidates := queries.candidate_digests(state, key):
-            stage = replace(stage, summary=f"next: {self._name_model(candidates[0])}")
+            next_candidate = candidates[-1 if self._config.training.is_independent else 0]
+            stage = replace(stage, summary=f"next: {self._name_model(next_candidate)}")
         elif tests:
             stage = replace(stage, summary=f"regression test of {self._name_model(tests[-1].spec.candidate)}")
         elif any(state.index.count_open_items("evaluation", key, status) for status in OPEN_WORK):

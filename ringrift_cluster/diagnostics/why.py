@@ -189,7 +189,7 @@ class SchedulingExplainer:
         if state.resource_needs(spec).nodes > 1:
             return allocation is not None  # A gang without a reservation may never fit.
         urgency = self._forecast.next_pass.balance.get_urgency_ignoring_shares(item)
-        if self._forecast.expects_gating_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
+        if self._forecast.expects_urgent_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
         key = self._get_survey(item), urgency, frozenset(find_suspended_nodes(state, item))
         if key not in self._occupied_by_urgent_work:

@@ -72,6 +72,8 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     #: The value that new work gets from a schedule instead of `value`. Null if no schedule applies. For
     #: `steps_per_thousand_games`, this is the number of steps for `games_between` new games.
     scheduled_text: str | None = None
+    #: The current value of a size that the cluster adjusts, of which `value` is the initial value. Otherwise null.
+    automatic_text: str | None = None
 
 
 class NetworkView(Struct, frozen=True):

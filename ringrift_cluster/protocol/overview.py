@@ -86,6 +86,42 @@ class StageOverview(Struct, frozen=True, kw_only=True):
     job: str = ""
 
 
+class BottleneckKind(StrEnum):
+    """What keeps a config from playing more games."""
+
+    #: Self-play uses all machines that the config can get.
+    SELFPLAY = "selfplay"
+    #: Self-play waits, because training cannot use more games.
+    TRAINING = "training"
+    #: Programs spend much of the machine time on starting.
+    STARTUP = "startup"
+    #: Machines are idle because of a size that a user has set.
+    SIZES = "sizes"
+    #: Machines are idle, or jobs are too short, because the config's `pacing` is `lockstep`.
+    LOCKSTEP = "lockstep"
+
+
+class MachineTimeShares(Struct, frozen=True):
+    """How the machine time of a config's recent generations divides, in percent. Start-up is not part of the others."""
+
+    selfplay: int
+    training: int
+    matches: int
+    startup: int
+
+
+class Bottleneck(Struct, frozen=True):
+    """The limit of a config's throughput."""
+
+    kind: BottleneckKind
+    #: A few words that name the limit.
+    summary: str
+    #: What would raise the limit.
+    advice: str
+    #: Null until the config has trained a model at feature level 6.
+    machine_time: MachineTimeShares | None = None
+
+
 class ConfigOverview(Struct, frozen=True, kw_only=True):
     """The strength and the current activity of one config or experiment branch."""
 
@@ -117,6 +153,8 @@ class ConfigOverview(Struct, frozen=True, kw_only=True):
     promotions: int = 0
     #: Self-play, training and gating. Empty unless `stages` was requested and the config is being trained or paused.
     stages: list[StageOverview] = []
+    #: Null if the config is not being trained, is failing, or has not been measured yet.
+    bottleneck: Bottleneck | None = None
 
 
 class QuarantinedNode(Struct, frozen=True):

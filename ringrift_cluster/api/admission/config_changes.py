@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import config_limits
+from ringrift_cluster.api.admission import config_limits, config_sizes
 from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
     is_job_parameter,
 )
-from ringrift_cluster.api.admission.config_warnings import list_config_warnings
+from ringrift_cluster.api.admission.config_warnings import list_config_warnings, list_pacing_warnings
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
@@ -29,6 +29,7 @@ from statemachine.errors import Code
 from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.automatic_sizes import FIXED_SIZES, SIZE_NAMES, list_sizes_of_paths
 from statemachine.settings.branches import apply_config_overrides, build_branch_config
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -99,8 +100,22 @@ def prepare_change(state: State, body: ConfigChange) -> PreparedChange:
     if body.clear_overrides:
         overrides = edit.overrides
     elif follows_project(state, key):
-        overrides = list_overrides(state, key) | edit.overrides
+        overrides = _merge_overrides(list_overrides(state, key), decode_config(key, setting.value), edit)
     return _build_command(state, key, edit, limits, version, overrides, body.by)
+
+
+def _merge_overrides(earlier_overrides: Mapping[str, str], old: GameConfig, edit: _Edit) -> dict[str, str]:
+    """Return the values that an update of the project keeps. It must not fix a size that has become automatic."""
+    training = edit.config.training
+    overrides = {
+        path: text
+        for path, text in {**earlier_overrides, **edit.overrides}.items()
+        if path not in SIZE_NAMES or not training.is_automatic(SIZE_NAMES[path])
+    }
+    sizes_of_project = set(old.training.fixed_sizes).difference(list_sizes_of_paths(earlier_overrides))
+    if FIXED_SIZES in overrides or any(map(training.is_automatic, sizes_of_project)):
+        overrides[FIXED_SIZES] = _encode_field(_convert_to_plain_data(edit.config), FIXED_SIZES)
+    return overrides
 
 
 def prepare_creation(state: State, body: NewConfig) -> PreparedChange:
@@ -153,6 +168,10 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
             raise Problem(Code.INVALID, f"{path} is given twice; specify it once")
         is_list = isinstance(parameters.values.get(path), list) and isinstance(value, str) and not value.startswith("[")
         values_by_path[path] = [part.strip() for part in value.split(",") if part.strip()] if is_list else value
+    requested_paths = list(values_by_path)
+    auto_paths = config_sizes.list_paths_set_to_auto(values_by_path)
+    values_by_path = {path: value for path, value in values_by_path.items() if path not in auto_paths}
+    values_by_path |= config_sizes.choose_implied_values(state, key, config, values_by_path, auto_paths)
     data = _convert_to_plain_data(config)
     for path, value in values_by_path.items():
         setting_fields.copy_inherited_needs(data, path, state.template)
@@ -167,6 +186,8 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     overrides = {path: _encode_field(data, path) for path in override_paths}
     # This also removes the schedules that would override the new values.
     new_config = decode_config(key, apply_config_overrides(msgspec.json.encode(data).decode(), overrides))
+    earlier_paths = list_overrides(state, key) if state.config(key) else {}
+    new_config = config_sizes.update_fixed_sizes(key, config, new_config, auto_paths, earlier_paths)
     old_templates, new_templates = (
         {stage.template for stage in entry.stages.values()} for entry in (config, new_config)
     )
@@ -177,9 +198,11 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     changed_paths = [path for path, text in old_texts.items() if new_texts.get(path) != text]
     changes = [
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
-        for path in dict.fromkeys([*values_by_path, *changed_paths])
+        for path in dict.fromkeys([*requested_paths, *changed_paths])
     ]
+    changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
     warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
+    warnings += list_pacing_warnings(state, key, config, new_config)
     return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
 
 

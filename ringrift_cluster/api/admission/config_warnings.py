@@ -22,6 +22,20 @@ def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list
     return [*_describe_ineffective_changes(state, key, new_config), *list_game_defects(new_config)]
 
 
+def list_pacing_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> list[str]:
+    if not new.training.is_independent:
+        return []
+    warnings = []
+    if new.training.max_candidates != old.training.max_candidates:
+        warnings.append(f"max_candidates has no effect, because {key} never waits for the gate; see pacing=lockstep")
+    if not new.training.is_automatic("window_games") and new.training.games_between > new.training.window_games:
+        warnings.append("games_between exceeds the fixed window_games, so training may not read all games")
+    template = state.template(new.selfplay.stage.template)
+    if not old.training.is_independent and template is not None and (template.project or template.tree):
+        warnings.append("the next `ringrift-node projects add` fixes the sizes that ringrift.toml sets")
+    return warnings
+
+
 def list_unused_parameter_warnings(state: State, setting: str, path: str, names: Collection[str]) -> list[str]:
     """Return a warning for each parameter that is written to `path` of a setting, but that its template ignores."""
     template_name = _find_receiving_template_name(state, setting, path)

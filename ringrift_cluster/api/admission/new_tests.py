@@ -9,7 +9,7 @@ from executors.engines.names import BASELINES
 from ringrift_cluster.api.admission import player_inputs
 from ringrift_cluster.api.admission.conditions import omit_reserved_params
 from ringrift_cluster.api.admission.players import CHAMPION, PlayerNameResolver
-from ringrift_cluster.config.settings_profiles import WORKLOADS
+from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.protocol.gauntlets import Thoroughness
 from ringrift_cluster.protocol.player_tests import CodeVersionChoice, GatingLength, PlayerTestChoices
 from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING
@@ -37,7 +37,7 @@ def list_test_choices(state: State, key: str) -> PlayerTestChoices:
     config = PlayerNameResolver(state, key).require_config()
     template = state.template(config.gate.stage.template)
     project = state.project(template.project) if template is not None and template.project else None
-    is_built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
+    is_built_in = runs_builtin_program(template, "evaluation")
     defaults = template.defaults if template is not None else {}
     return PlayerTestChoices(
         baselines=[*(BASELINES if is_built_in else config.gate.baselines)],

@@ -27,7 +27,7 @@ from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error
-from ringrift_cluster.config.settings_profiles import WORKLOADS
+from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
@@ -220,7 +220,7 @@ class PlayerNameResolver:
         config = self.require_config()
         gate = config.gate
         template = self._state.template(gate.stage.template)
-        built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
+        built_in = runs_builtin_program(template, "evaluation")
         name, at, engine = word.strip().partition("@")
         digest = self.find_model(name) or self._find_related_model(name)
         if not digest:

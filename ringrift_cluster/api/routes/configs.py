@@ -15,6 +15,7 @@ from ringrift_cluster.api.admission.config_parameters import (
     is_job_parameter,
     list_changed_requirements,
 )
+from ringrift_cluster.api.admission.config_sizes import format_automatic_sizes
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
@@ -74,12 +75,13 @@ def get_config(state: CurrentState, name: str, query: Query[View]) -> ConfigView
     """Get a config with its pause, its limits and the values that can be set."""
     view = _build_config_view(state, name)
     config = state.configs()[name]
-    parameters = ConfigParameters(state, replace(config, enabled=view.enabled))
+    parameters = ConfigParameters(state, replace(state.stored_configs[name], enabled=view.enabled))
     champion = queries.champion_digest(state, name)
     first_model_params = read_first_model_params(state, champion, config)
     scheduled_values = compute_scheduled_values(state, name, config)
     values = parameters.values | {path: text for path, text in scheduled_values.items() if parameters.is_unset(path)}
     overridden_paths = _list_overridden_paths(view.overrides, values, list_changed_requirements(state, config))
+    automatic_values = format_automatic_sizes(state, name, config)
     entries = [
         ConfigParameter(
             name=parameters.find_shortest_name(path),
@@ -91,6 +93,7 @@ def get_config(state: CurrentState, name: str, query: Query[View]) -> ConfigView
             is_fixed=bool(champion) and path.startswith(INITIAL_PARAMS),
             first_model_text=first_model_params.get(path),
             scheduled_text=scheduled_values.get(path),
+            automatic_text=automatic_values.get(path),
         )
         for path, value in values.items()
     ]

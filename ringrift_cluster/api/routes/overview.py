@@ -17,6 +17,7 @@ from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
+from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.diagnostics.stages import collect_live_items, describe_retry, describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
@@ -52,6 +53,7 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
     # The scheduling pass is computed once, not once per config.
     get_explainer = cache(SchedulingExplainer)
     get_live_items = cache(collect_live_items)
+    get_bottleneck_finder = cache(BottleneckFinder)
 
     def read_row(state: State, key: str) -> _UnratedRow | None:
         config = state.config(key)
@@ -68,6 +70,8 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
         if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
             activity = describe_retry(state, key, config, get_live_items(state)) or activity
         row = _build_row(state, key, activity)
+        if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
+            row = replace(row, bottleneck=get_bottleneck_finder(state).find_bottleneck(key, config))
         if query.stages:
             row = replace(row, stages=describe_stages(state, key, config, get_live_items(state), get_pipeline))
         return _UnratedRow(row, *champion_history.read_results_and_periods(state, key))

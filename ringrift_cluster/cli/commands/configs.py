@@ -86,7 +86,9 @@ def print_config_value(
     if len(paths) > 1:
         candidates = ", ".join(parameters[path].name for path in paths)
         raise fail(f"{name!r} is ambiguous in {config}; specify one of {candidates}.", EXIT_USAGE)
-    call.emit(parameters[paths[0]], lambda entry: [entry.scheduled_text or entry.first_model_text or entry.text])
+    entry = parameters[paths[0]]
+    text = entry.automatic_text or entry.scheduled_text or entry.first_model_text or entry.text
+    call.emit(entry, lambda _: [text])
 
 
 def parse_assignments(assignments: Iterable[str]) -> dict[str, str]:

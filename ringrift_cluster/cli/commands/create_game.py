@@ -163,10 +163,12 @@ def _create_openspiel_config(
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
     setting = f"config/{name}"
     is_new = setting not in existing
-    sizes, config = build_config(OPENSPIEL_GAMES)
-    # The same command may have created the config before an upgrade, with the defaults of that time.
-    if is_new or not _equals_stored_config(existing[setting], config):
-        sizes, config = build_config(level)
+    sizes, config = build_config(level)
+    if not is_new:
+        # The same command may have created the config before an upgrade, with the defaults of that time.
+        earlier_defaults = map(build_config, range(OPENSPIEL_GAMES, level))
+        matching = (entry for entry in earlier_defaults if _equals_stored_config(existing[setting], entry[1]))
+        sizes, config = next(matching, (sizes, config))
     change = None
     if is_new and own_game:
         change = game_module.create_config_with_project(call.client, name, config, values, project, own_game, by)

@@ -41,6 +41,8 @@ from ringrift_cluster.client.operations.outputs import extract_full_file_extensi
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.models.rejections import was_skipped
+from statemachine.models.training_line import OFF_LINE
 from statemachine.schema.champions import ROLLBACK_CAUSES
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
@@ -78,7 +80,7 @@ def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", 
     ratings = _fetch_ratings(call.client, config) if rows else {}
     cells: Cells = {
         "model": lambda row: names[row.config, row.digest],
-        "status": lambda row: f"{row.status}, pinned" if row.kept else row.status,
+        "status": lambda row: ("skipped" if was_skipped(row) else row.status) + (", pinned" if row.kept else ""),
         "elo": lambda row: ratings.get(row.digest),
         "promoted": lambda row: promotions.get(row.digest, ""),
         "restored": lambda row: rollbacks.get(row.digest, ""),
@@ -106,6 +108,8 @@ def _explain_model_status(row: Model) -> str:
         return f"not tested: {failed.reason}"
     if row.evidence is None:
         return ""
+    if was_skipped(row) or row.evidence.kind == OFF_LINE.kind:
+        return row.evidence.note
     source = f"{row.evidence.kind} {row.evidence.gauntlet}".rstrip()
     return f"{source}: {row.evidence.note or f'{row.evidence.games} games'}"
 
@@ -146,8 +150,9 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
     origin = "trained" if model.work else "imported"
     kept = "; pinned" if model.kept else ""
+    status = "skipped" if was_skipped(model) else _STATUS[model.status]
     yield (
-        f"{model.config} g{model.generation} is {_STATUS[model.status]}, "
+        f"{model.config} g{model.generation} is {status}, "
         f"{origin} {format_time_ago(model.created_at_ms, now_ms)}{parent}{kept}"
     )
     lines = [("sha256", model.digest)]
@@ -163,6 +168,8 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
             test_summary = _format_gauntlet_result(gauntlet, value.names)
             break
     lines.append(("test", test_summary))
+    if value.derivation is not None and value.derivation.collapsed:
+        lines.append(("collapse", "training does not read the games that this model has played"))
     lines.append(("head", format_head(value.head)))
     if value.missing:
         lines.append(("reproduce", f"not possible: {value.missing}"))

@@ -11,7 +11,13 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
-from ringrift_cluster.cli.render.configs import format_head, format_limits, format_parameter_value, format_pause
+from ringrift_cluster.cli.render.configs import (
+    format_head,
+    format_limits,
+    format_machine_time,
+    format_parameter_value,
+    format_pause,
+)
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView
@@ -69,7 +75,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
     (overview,) = call.client.overview(config=view.config).configs
     rating = f", Elo {overview.elo:,.0f}" if overview.elo is not None else ""
     state = ": ".join(dict.fromkeys((overview.state, overview.activity)))
-    played_config = _find_played_config(view)
+    played_config, bottleneck = _find_played_config(view), overview.bottleneck
     yield Fields(
         {
             "config": view.config,
@@ -80,6 +86,8 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
             "champion": overview.champion + rating,
             "head": format_head(view.head),
             "games": f"{overview.games:,}",
+            "bottleneck": f"{bottleneck.summary}; {bottleneck.advice}" if bottleneck else "",
+            "machine time": format_machine_time(bottleneck.machine_time) if bottleneck else "",
             "network": str(NetworkSize(view.network.channels, view.network.blocks)) if view.network else "",
             "growth": view.network.growth if view.network else "",
             "branch of": view.parent,

@@ -31,6 +31,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
 from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.automatic_sizes import fix_sizes
 from statemachine.settings.templates import Template
 
 app = Group(
@@ -145,6 +146,7 @@ def change_setting_fields(
             setting_fields.change_field(name, value, path, new_value)
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
+        fix_sizes(value, [path])
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
     call.emit(outcome, partial(format_changed_setting, f"changed {name}: {', '.join(fields)}"))
 

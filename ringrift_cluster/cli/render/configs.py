@@ -15,6 +15,7 @@ from ringrift_cluster.protocol.configs import (
     ConfigView,
     HeadView,
 )
+from ringrift_cluster.protocol.overview import MachineTimeShares
 from statemachine.commands.configs import LimitKind
 
 
@@ -40,6 +41,15 @@ def format_head(head: HeadView | None) -> str:
     return f"training continues from {head.name}{state}"
 
 
+def format_machine_time(shares: MachineTimeShares | None) -> str:
+    if shares is None:
+        return ""
+    return (
+        f"self-play {shares.selfplay} %, training {shares.training} %, matches {shares.matches} %, "
+        f"start-up {shares.startup} %"
+    )
+
+
 def format_pause(config: ConfigView) -> str:
     """Say when, by whom and why a config was paused."""
     author = f" by {config.paused_by}" if config.paused_by else ""
@@ -57,6 +67,8 @@ def format_parameter_value(parameter: ConfigParameter) -> str:
         return f"{parameter.text} (for new networks)"
     if parameter.first_model_text not in (None, parameter.text):
         return f"{parameter.first_model_text} ({parameter.text} for new networks)"
+    if parameter.automatic_text is not None:
+        return f"{parameter.automatic_text} (automatic)"
     return parameter.text + " (set)" * parameter.is_overridden
 
 

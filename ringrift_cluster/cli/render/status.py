@@ -6,13 +6,14 @@ import re
 from collections.abc import Iterator, Sequence
 
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.render.configs import format_machine_time
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.money import HOUR_MS, format_money
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.problems import list_node_problems, list_work_problems
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.cli.render.table import Fields, Printable
-from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview
+from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
@@ -22,6 +23,8 @@ from statemachine.schema.peers import Peer
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
 #: Maximum number of quarantined nodes that are listed by name.
 MAX_LISTED_QUARANTINED = 5
+#: Maximum number of configs whose limits are listed. Those that leave machines unused come first.
+MAX_LISTED_BOTTLENECKS = 3
 #: Separates an alert from its advice, which is any later clause with a command.
 ADVICE = re.compile(r"; (?=[^;`]*`ringrift-node )")
 
@@ -57,6 +60,7 @@ def format_cluster_status(
         yield "This node has not reported the ratings and the activity of the configs."
     elif not overview.configs:
         yield "No config exists yet. To create an example, run `ringrift-node init DIRECTORY`."
+    yield from _format_bottlenecks(overview.configs)
     yield from _format_quarantined_nodes(overview)
     if problems := [*node_problems, *list_work_problems(value)]:
         yield ""
@@ -132,6 +136,20 @@ def _describe_raft_state(value: Status) -> dict[str, str]:
 def _describe_gpu_utilization(gpus: Sequence[GpuView]) -> str:
     percentages = [view.gpu.busy_percent for view in gpus if view.node_status == "alive" and not view.gpu.fault]
     return f"measured utilization {sum(percentages) / len(percentages):.0f} %" if percentages else ""
+
+
+def _format_bottlenecks(rows: Sequence[ConfigOverview]) -> Iterator[str]:
+    """Yield what limits each config. A limit does not fail `--check`, because every config has one."""
+    limits = [(row.config, row.bottleneck) for row in rows if row.bottleneck is not None]
+    limits.sort(key=lambda entry: entry[1].kind is BottleneckKind.SELFPLAY)
+    if limits:
+        yield ""
+    for config, limit in limits[:MAX_LISTED_BOTTLENECKS]:
+        yield f"{config} is limited by {limit.summary}; {limit.advice}."
+        if limit.machine_time is not None:
+            yield f"  Machine time: {format_machine_time(limit.machine_time)}"
+    if len(limits) > MAX_LISTED_BOTTLENECKS:
+        yield "For the bottleneck of another config, run `ringrift-node configs show CONFIG`."
 
 
 def _format_quarantined_nodes(overview: Overview) -> Iterator[str]:

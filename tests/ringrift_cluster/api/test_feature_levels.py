@@ -8,14 +8,14 @@ import pytest
 from statemachine.commands import COMMAND_TYPES
 from statemachine.commands.checkpoints import ReportResume, SaveCheckpoint2
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.configs import PauseConfigAtLimit
+from statemachine.commands.configs import PauseConfigAtLimit, ResizeConfig
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ConcludeGauntlet2, ResumeGauntlet
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.models import RecordRating, RefuseModel
+from statemachine.commands.models import RecordRating, RefuseModel, SkipCandidate
 from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import JoinEphemeralPeer
 from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, StartPlan
@@ -102,6 +102,8 @@ def test_every_gated_command_has_a_description() -> None:
         AddWork4,
         CancelWork2,
         ConcludeGauntlet2,
+        ResizeConfig,
+        SkipCandidate,
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     of_agents |= {ReportResume, SaveCheckpoint2}

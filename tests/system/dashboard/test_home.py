@@ -8,6 +8,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+from msgspec import structs
 
 from ringrift_cluster.api.app import create_app
 from statemachine.commands.peers import DrainPeer
@@ -61,6 +62,17 @@ def read_tone(page: Page) -> str:
 def find_violations(page: Page) -> list[str]:
     page.run_script(AXE.read_text())
     return list(page.browser.execute_async_script(FIND_VIOLATIONS))
+
+
+def test_a_config_in_lockstep_that_leaves_machines_idle_shows_the_command(page: Page, url: str, fleet: Fleet) -> None:
+    config = fleet.state.stored_configs[CONFIG]
+    lockstep_config = structs.replace(config, training=structs.replace(config.training, pacing="lockstep"))
+    fleet.apply(change_setting(f"config/{CONFIG}", lockstep_config))
+    page.open(url)
+    assert "pacing=independent" in page.wait_for(f"{CARD} [data-bottleneck=lockstep]")
+    shares = page.numbers(f"{CARD} [data-bottleneck] .dim")
+    assert sum(shares) == pytest.approx(100, abs=1)
+    assert find_violations(page) == []
 
 
 def test_the_headline_follows_training_from_progress_to_failure(page: Page, url: str, fleet: Fleet) -> None:

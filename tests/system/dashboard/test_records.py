@@ -44,7 +44,7 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
         return function(*arguments)
 
     blobs = services.files.blobs
-    store = SimpleNamespace(blobs=blobs, projects=None)
+    store = SimpleNamespace(blobs=blobs, projects=None, caches=None)
     resources: Any = SimpleNamespace(
         data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=call, store=store
     )

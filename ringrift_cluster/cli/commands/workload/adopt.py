@@ -48,6 +48,7 @@ from ringrift_cluster.projects import (
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.config_overrides import MergedConfig, merge_overrides
 from ringrift_cluster.projects.manifest import BadProject, Project
+from ringrift_cluster.projects.pacing import choose_pacing
 from ringrift_cluster.projects.project_paths import find_registered_spelling, normalize_project_path
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
@@ -274,6 +275,9 @@ class _ProjectRegistration:
             )
             self.project = replace(self.project, stages=fitted_project.stages)
             self.configs[key] = self._build_config(fitted_project, key)
+        for key, config in self.configs.items():
+            loop, previous = self.project.loop, previous_configs[key]
+            self.configs[key] = choose_pacing(config, loop, capabilities.get(key), previous, self._level)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
         programs = {stage.name: stage.program for stage in self.project.stages}
         evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")

@@ -1,0 +1,212 @@
+"""Names what limits a config's throughput, how its machine time divides, and what would help."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+
+from executors.text.plurals import format_count
+from ringrift_cluster.config.settings_profiles import runs_builtin_program
+from ringrift_cluster.controllers.training.sizing import compute_machine_shares
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.controllers.training.window import count_window_games
+from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
+from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, fills_cluster, get_usable_job_count
+from statemachine import queries
+from statemachine.accounting.durations import get_selfplay_fixed_ms
+from statemachine.accounting.pause_limits import has_trained_last_generation
+from statemachine.evaluation.elo import describe_if_target_elo_reached
+from statemachine.feature_levels import INDEPENDENT_STAGES
+from statemachine.schema.figures import Totals
+from statemachine.schema.peers import PeerStatus
+from statemachine.schema.timings import PipelineTimings
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
+from statemachine.settings.game_configs import GameConfig, SizeName
+from statemachine.state import State
+from statemachine.types import MAX_COUNT, Needs
+from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.window import totals_with_shared_games
+
+#: Machines count as idle from one in this many slots. Single slots are often free between two jobs.
+SLOTS_PER_IDLE_SLOT = 4
+#: Start-up is the limit from this percentage of the machine time. A young config spends a fifth on it.
+MAX_STARTUP_PERCENT = 40
+#: A training item that has been pending for longer is the limit.
+MAX_TRAINING_WAIT_MS = 120_000
+
+
+class BottleneckFinder:
+    """Finds the bottlenecks of the configs in one state, and examines the nodes only once."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._nodes = get_node_cache(state)
+        self._nodes.refresh(state)
+        enabled_configs = {key: config for key, config in state.configs().items() if config.enabled}
+        self._shares = compute_machine_shares(state, enabled_configs)
+        self._games_per_job = compute_mean_games_per_job(state)
+        self._idle_slots: dict[Needs, int] = {}
+
+    def find_bottleneck(self, key: str, config: GameConfig) -> Bottleneck | None:
+        state = self._state
+        is_finished = has_trained_last_generation(state, key) or describe_if_target_elo_reached(state, key)
+        is_playing = config.enabled and config.selfplay.stock and queries.champion_digest(state, key)
+        needs = state.resource_needs(config.selfplay.stage)
+        slots = self._nodes.count_selfplay_job_capacity(state, needs) if is_playing and not is_finished else 0
+        if not slots or key not in self._shares:
+            return None
+        own_slots = slots * self._shares[key]
+        is_held_back = not state.index.count_open_items("selfplay", key, WorkStatus.PENDING)
+        idle_slots = self._count_idle_slots(needs) if is_held_back else 0
+        idle_text = f"{idle_slots} of {format_count(slots, 'slot')} idle"
+        if SLOTS_PER_IDLE_SLOT * idle_slots < slots:
+            # Whether slots are idle changes from moment to moment, but the number of jobs that fit does not.
+            max_jobs = _count_jobs_allowed_by_sizes(state, key, config, self._games_per_job)
+            idle_text = (
+                f"room for {format_count(max_jobs, 'job')} on {slots} slots" if max_jobs < own_slots - 0.5 else ""
+            )
+        machine_time = _divide_machine_time(state.timings.get(key))
+        if not config.training.is_independent:
+            limit = _describe_lockstep(state, key, config, idle_text, machine_time)
+        else:
+            limit = _describe_waiting_training(state, key) or _describe_small_window(state, key, config)
+            limit = limit or _describe_fixed_sizes(state, key, config, idle_text)
+            limit = limit or _describe_training(state, key, config, idle_text, own_slots)
+            limit = limit or _describe_startup(state, key, config, machine_time)
+        if limit is None and machine_time is not None:
+            limit = BottleneckKind.SELFPLAY, "self-play", "more machines would play more games"
+        return Bottleneck(*limit, machine_time) if limit is not None else None
+
+    def _count_idle_slots(self, needs: Needs) -> int:
+        if needs not in self._idle_slots:
+            state, idle_slots = self._state, 0
+            for name, slots in self._nodes.get_selfplay_job_capacities(state, needs).items():
+                jobs = [state.jobs[job] for job in state.index.live_jobs_of(name)]
+                peer = state.peers.get(name)
+                if (
+                    slots > len(jobs)
+                    and peer
+                    and not find_placement_obstacle(peer, "selfplay", needs, jobs, state.limits)
+                ):
+                    idle_slots += slots - len(jobs)
+            self._idle_slots[needs] = idle_slots
+        return self._idle_slots[needs]
+
+
+_Limit = tuple[BottleneckKind, str, str]
+
+
+def _count_jobs_allowed_by_sizes(state: State, key: str, config: GameConfig, games_per_job: Mapping[str, float]) -> int:
+    """Return the most self-play jobs that a config's constant `ahead_games` and `stock` allow."""
+    selfplay = config.selfplay
+    max_jobs = MAX_COUNT if fills_cluster(state, key) else selfplay.stock
+    if not selfplay.ahead_games or config.training.is_automatic("ahead_games"):
+        return max_jobs
+    return min(max_jobs, math.ceil(selfplay.ahead_games / games_per_job.get(key, selfplay.games_per_job)))
+
+
+def _divide_machine_time(timings: PipelineTimings | None) -> MachineTimeShares | None:
+    if timings is None or not timings.training_time.machine_ms:
+        return None
+    total_ms = sum(account.machine_ms for account in timings.accounts)
+    selfplay, training, *matches = (100 * (row.machine_ms - row.start_ms) / total_ms for row in timings.accounts)
+    shares = [round(training), round(sum(matches)), round(100 - selfplay - training - sum(matches))]
+    return MachineTimeShares(max(100 - sum(shares), 0), *shares)
+
+
+def _describe_lockstep(
+    state: State, key: str, config: GameConfig, idle_text: str, machine_time: MachineTimeShares | None
+) -> _Limit | None:
+    if idle_text:
+        summary = f"its lockstep pacing, with {idle_text}"
+    elif _plays_single_games(state, key, config) or _is_mostly_startup(machine_time):
+        summary = "its lockstep pacing, whose short jobs spend their time on start-up"
+    else:
+        return None
+    values = "pacing=independent"
+    if runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay"):
+        values += " played_by=newest"
+    command = f"`ringrift-node configs set {state.index.root_config(key)} {values}`"
+    if not state.cluster.supports(INDEPENDENT_STAGES):
+        command = (
+            f"`ringrift-node cluster feature-level {INDEPENDENT_STAGES}` once all nodes are upgraded, then {command}"
+        )
+    return BottleneckKind.LOCKSTEP, summary, f"to let its sizes follow the machines, run {command}"
+
+
+def _plays_single_games(state: State, key: str, config: GameConfig) -> bool:
+    """Return whether jobs have one game each because even that exceeds `job_ms`. Their start-up cannot be measured."""
+    timings = state.timings.get(key)
+    samples = [sample for timing in timings.selfplay.values() for sample in timing.recent] if timings else []
+    job_ms = config.selfplay.job_ms
+    return bool(job_ms and samples) and all(sample.size == 1 and sample.run_ms > job_ms for sample in samples)
+
+
+def _is_mostly_startup(machine_time: MachineTimeShares | None) -> bool:
+    return machine_time is not None and machine_time.startup >= MAX_STARTUP_PERCENT
+
+
+def _describe_waiting_training(state: State, key: str) -> _Limit | None:
+    item = find_unfinished_training_item(state, key)
+    if item is None or item.status not in OPEN_WORK:
+        return None
+    if item.status in LIVE_WORK:
+        node = state.peers.get(state.jobs[item.job].peer)
+        is_waiting = node is not None and node.status is not PeerStatus.ALIVE
+    else:
+        is_waiting = not item.spec.depends_on and state.now_ms - item.created_at_ms > MAX_TRAINING_WAIT_MS
+    advice = f"run `ringrift-node why {item.work}`"
+    return (BottleneckKind.TRAINING, "training, which is waiting for a node", advice) if is_waiting else None
+
+
+def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:
+    window_games = count_window_games(config, totals_with_shared_games(state, key) or Totals(key))
+    if window_games >= config.training.games_between:
+        return None
+    summary = f"its fixed window_games, so training reads {window_games} of {config.training.games_between} new games"
+    return BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, ("window_games",))
+
+
+def _describe_fixed_sizes(state: State, key: str, config: GameConfig, idle_text: str) -> _Limit | None:
+    limiting_sizes: list[SizeName] = ["ahead_games"] if config.selfplay.ahead_games else []
+    if not fills_cluster(state, key):
+        limiting_sizes.append("stock")
+    sizes = [size for size in limiting_sizes if size in config.training.fixed_sizes]
+    if not idle_text or not sizes:
+        return None
+    summary = f"its fixed {' and '.join(sizes)}, with {idle_text}"
+    return BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, config.training.fixed_sizes)
+
+
+def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: Iterable[SizeName]) -> str:
+    """Return the command that makes those of these sizes automatic that are fixed, or an empty string."""
+    values = " ".join(f"{size}=auto" for size in sizes if size in config.training.fixed_sizes)
+    command = f"`ringrift-node configs set {state.index.root_config(key)} {values}`"
+    return f"to let the cluster choose, run {command}" if values else ""
+
+
+def _describe_training(state: State, key: str, config: GameConfig, idle_text: str, slots: float) -> _Limit | None:
+    usable_jobs = get_usable_job_count(state, key, config)
+    if 0 < usable_jobs < slots:
+        summary = f"training, which can use the games of {usable_jobs} of its {slots:.0f} slots"
+    elif idle_text and find_unfinished_training_item(state, key) is not None:
+        summary = f"training, with {idle_text}"
+    else:
+        return None
+    uses_gpus = state.resource_needs(config.training.stage).gpus > 0
+    faster_training = "train on several GPUs" if uses_gpus else "make training faster"
+    advice = f"{faster_training}, or spend the spare machines on better games, with a deeper search or a larger network"
+    automatic_sizes = _advise_automatic_sizes(state, key, config, ("window_games", "steps_per_thousand_games"))
+    return BottleneckKind.TRAINING, summary, "; ".join(filter(None, (advice, automatic_sizes)))
+
+
+def _describe_startup(
+    state: State, key: str, config: GameConfig, machine_time: MachineTimeShares | None
+) -> _Limit | None:
+    if not _is_mostly_startup(machine_time):
+        return None
+    seconds = get_selfplay_fixed_ms(state.timings[key]) / 1_000
+    summary = "the start-up of its programs" + (f", which is {seconds:.0f} s for self-play" if seconds >= 1 else "")
+    advice = _advise_automatic_sizes(state, key, config, ("games_per_job", "games_between", "groups_per_job"))
+    return BottleneckKind.STARTUP, summary, advice or "jobs and generations lengthen as the config plays more games"
