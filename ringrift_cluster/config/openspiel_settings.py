@@ -12,7 +12,7 @@ from ringrift_cluster.config.settings_profiles import (
     build_builtin_game_config,
     builtin_job_templates,
 )
-from statemachine.feature_levels import OPENSPIEL_ARCHITECTURES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import INDEPENDENT_STAGES, OPENSPIEL_ARCHITECTURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -71,6 +71,9 @@ def build_openspiel_game_config(
         config = replace(config, gate=gate)
     if level >= OPENSPIEL_ARCHITECTURES:
         config = _use_second_architecture(config, sizes, gpu=gpu)
+    if level < INDEPENDENT_STAGES:
+        selfplay = replace(config.selfplay, played_by="champion")
+        config = replace(config, selfplay=selfplay, training=replace(config.training, pacing="lockstep"))
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(
         config,
@@ -106,7 +109,7 @@ def choose_default_hyperparameters(
             games_per_job=sizes.games_between,
             concurrent_games=1_024,
             window_growth=WINDOW_GROWTH_PERCENT,
-            # Training waits for the gate, and a smaller job would spend most of its time on starting CUDA.
+            # A smaller job would spend most of its time on starting CUDA.
             groups_per_job=max(_count_games(facts, 16_000, max_games=256) // _count_games_per_group(facts), 50),
         )
     # Larger generations spend less time on starting torch and on matches, but gave a weaker player after five minutes.

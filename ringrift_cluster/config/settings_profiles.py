@@ -38,6 +38,10 @@ def _build_workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
     return ("{python}", "-m", f"{WORKLOADS}.{module}", "--config", "{config}", "--seed", "{seed}", *arguments)
 
 
+def runs_builtin_program(template: Template | None, module: str) -> bool:
+    return template is not None and f"{WORKLOADS}.{module}" in template.argv
+
+
 def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
     """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
     by_name = {
@@ -175,6 +179,7 @@ def build_builtin_game_config(sizes: PipelineHyperparameters, needs: Needs, trai
             job_ms=sizes.job_ms,
             stock=sizes.stock,
             ahead_games=3 * sizes.games_between,
+            played_by="newest",
         ),
         training=Training(
             stage=Stage(
@@ -192,6 +197,7 @@ def build_builtin_game_config(sizes: PipelineHyperparameters, needs: Needs, trai
             window_growth_percent=sizes.window_growth,
             steps_per_thousand_games=sizes.steps,
             params_by_games={games: {"learning_rate": rate} for games, rate in sizes.learning_rates.items()},
+            pacing="independent",
         ),
         gate=Gate(
             stage=Stage(

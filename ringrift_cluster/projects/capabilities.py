@@ -40,8 +40,10 @@ from statemachine.settings.game_configs import GameConfig
 #: A nonexistent player name. An evaluation command that accepts it does not validate player names.
 UNKNOWN_PLAYER = "nobody-has-this-name"
 #: A speed measurement stops when a run takes `MIN_EXTRA_RUN_S` longer than the smallest run, or after
-#: `MAX_MEASUREMENT_S` in total.
+#: `MAX_MEASUREMENT_S` in total. Both are longer for a slow program.
 MIN_EXTRA_RUN_S, MAX_MEASUREMENT_S = 3.0, 30.0
+#: A start-up of this duration is pointed out to the user.
+NOTABLE_START_S = 10
 #: Maximum number of games in one trial run.
 MAX_TRIAL_GAMES = 5_000
 #: The declared seats are distrusted if a match of identical players deviates from the expected score by more than this
@@ -142,6 +144,11 @@ class ProjectCapabilityDetector:
         notes = (
             [f"self-play ignores the requested number of games and always plays {fixed_games}"] if fixed_games else []
         )
+        if speed.start_s >= NOTABLE_START_S:
+            notes.append(
+                f"self-play needs about {speed.start_s:.0f} s to start, so its jobs last several times as long; "
+                "to shorten the start, keep compiled code in {cache}"
+            )
         if self._selfplay_ignores_seed():
             notes.append(
                 "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
@@ -387,19 +394,21 @@ def measure_command_speed(
     """
     smallest = last = games, seconds
     total_s = 0.0
+    # A slow program gets a second and a third run, and the noise in their durations grows with its start-up.
     while (
         last[0] < MAX_TRIAL_GAMES / 2
-        and last[1] - seconds < min(MIN_EXTRA_RUN_S, seconds)
-        and total_s < MAX_MEASUREMENT_S
+        and last[1] - smallest[1] < max(min(MIN_EXTRA_RUN_S, smallest[1]), smallest[1] / 5)
+        and total_s < max(MAX_MEASUREMENT_S, 1.5 * seconds)
     ):
         factor = min(max(int(8 / max(last[1], 0.1)), 3), 16)
-        if last is not smallest and last[1] < 1.2 * seconds:
+        if last is not smallest and last[1] < 1.2 * smallest[1]:
             factor = 16  # Startup dominates the run time.
-        next_games = min(last[0] * factor, MAX_TRIAL_GAMES) if seconds < MAX_MEASUREMENT_S else games
-        previous, last = last, run(next_games)
+        previous, last = last, run(min(last[0] * factor, MAX_TRIAL_GAMES))
         total_s += last[1]
         if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
+        if last[1] < smallest[1] / 1.5:
+            smallest = last  # The first run has filled a cache.
     return _estimate_speed_from_two_runs(smallest, last), last[0]
 
 

@@ -286,7 +286,7 @@ def _reject_unavailable_placeholders(stage: ProjectStage, input_name: str, provi
         *templates.used_parameter_names(stage.program),
         *templates.list_input_placeholder_prefixes(stage.program),
     }
-    placeholders -= {*templates.BUILT_IN, *templates.LAUNCHER}
+    placeholders -= {*templates.BUILT_IN, *templates.LAUNCHER, templates.CACHE}
     for name in sorted(placeholders - available):
         selects_input_files = input_name.startswith(name) or name.startswith(f"{input_name}-")
         if input_name not in available or not selects_input_files:

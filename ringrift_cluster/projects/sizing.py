@@ -1,4 +1,4 @@
-"""Chooses job durations and the numbers of games for training and gating from the measured command speeds.
+"""Chooses the initial job durations and numbers of games for training and gating from measured command speeds.
 
 A small project starts its first training job after 1 to 2 minutes. In a large fleet, jobs are long enough that the
 overhead of starting and finishing them is small.
@@ -89,7 +89,8 @@ def summarize_pipeline_sizes(config: GameConfig) -> str:
     """Summarize a config's pipeline sizes in one line."""
     selfplay, training, gate = config.selfplay, config.training, config.gate
     jobs = f"about {selfplay.job_ms / 1_000:.0f} s" if selfplay.job_ms else f"{selfplay.games_per_job} games"
-    return (
+    is_growing = training.is_automatic("games_between") or training.is_automatic("games_per_job")
+    return ("at first, " if is_growing else "") + (
         f"training after every {training.games_between} new games, on the last {training.window_games} games; "
         f"self-play jobs of {jobs}; gating matches of {gate.floor_games} to {gate.cap_games} games"
     )

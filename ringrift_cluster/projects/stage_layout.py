@@ -80,7 +80,7 @@ def find_stage_input_placeholders(name: str, programs: Mapping[str, Template]) -
     `programs` has the templates of all stages in pipeline order. The name is empty if the stage reads no such files.
     """
     names = [*programs]
-    own = {templates.CACHE, "state"} if programs[name].state else {templates.CACHE}
+    own = {"state"} if programs[name].state else set()
     if "selfplay" not in names or not names.index("selfplay") < names.index(name) < names.index("evaluation"):
         return "", own
     if names.index(name) <= names.index("training"):

@@ -122,7 +122,7 @@ def test_model_readable_only_by_training_is_invalid(tmp_path: Path) -> None:
 
 
 @settings(derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(start_s=st.floats(0.3, 19), game_s=st.floats(0.001, 5))
+@given(start_s=st.floats(0.3, 200), game_s=st.floats(0.001, 5))
 def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s: float) -> None:
     spent = []
 
@@ -133,7 +133,12 @@ def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s:
     speed, _ = measure_command_speed(run, 2, start_s + 2 * game_s)
     seconds = start_s + 50 * game_s
     assert speed.start_s + 50 * speed.game_s == pytest.approx(seconds, rel=0.01)
-    assert sum(spent) <= 6 * max(start_s + 2 * game_s, 20)
+    assert sum(spent) <= 8 * max(start_s + 2 * game_s, 20)
+
+
+def test_a_first_run_that_fills_a_cache_does_not_count_as_start_up() -> None:
+    speed, _ = measure_command_speed(lambda games: (games, 3 + games * 0.1), 2, 40)
+    assert (speed.start_s, speed.game_s) == pytest.approx((3, 0.1))
 
 
 @settings(derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
