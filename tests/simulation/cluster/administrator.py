@@ -111,11 +111,13 @@ class Administrator:
     def shut_down(self) -> None:
         """End all branches and stop self-play. Training, tests and rented machines must then end by themselves."""
         state = self._world.state
-        for key, config in list(state.configs().items()):
+        for key, config in list(state.stored_configs.items()):
             if key in state.branches:
                 self._send(EndBranch(key, "cancelled", REASON))
             else:
-                self._send(change_setting(f"config/{key}", replace(config, selfplay=replace(config.selfplay, stock=0))))
+                # Rating games run one at a time, so those of many champions can take longer than the shutdown.
+                selfplay, gate = replace(config.selfplay, stock=0), replace(config.gate, rating_games=0)
+                self._send(change_setting(f"config/{key}", replace(config, selfplay=selfplay, gate=gate)))
 
     # --- Responses to alerts ------------------------------------------------------------------------
 

@@ -88,6 +88,8 @@ class SimulatedCluster(Fleet):
         """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
         self._passes += 1
         for name, (policy, interval_s) in POLICIES.items():
+            if not self.state.controller(name).enabled:
+                continue
             if self._passes % math.ceil(interval_s * 1_000 / STEP_MS):
                 continue
             commands = iter(policy(self.state))

@@ -44,6 +44,8 @@ class Rule(StrEnum):
     PAUSES = "pauses"
     #: A network grows only after a stall and a win, and within its budget.
     GROWTH = "growth"
+    #: Machines do not stay idle while a config could use them, and a collapsed model neither plays nor is trained on.
+    PACING = "pacing"
     #: The state is consistent, and no transition or controller fails.
     CONSISTENCY = "consistency"
 

@@ -15,7 +15,7 @@ from statemachine.settings.game_configs import GameConfig, Network, Stage
 from statemachine.types import Needs
 from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.programs import GROWING_CONFIG
-from tests.simulation.cluster.scenario import build_game_config
+from tests.simulation.cluster.scenario import build_game_config, make_stages_independent
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting
 
@@ -39,9 +39,10 @@ def build_growing_config() -> GameConfig:
 
 
 class GrowthUser:
-    def __init__(self, world: World, *, is_active: bool) -> None:
+    def __init__(self, world: World, *, is_active: bool, has_independent_stages: bool) -> None:
         self._world = world
         self._is_active = is_active
+        self._has_independent_stages = has_independent_stages
 
     def act_at_random(self) -> None:
         world = self._world
@@ -49,6 +50,8 @@ class GrowthUser:
             return
         if SETTING not in world.state.settings:
             config = build_growing_config()
+            if self._has_independent_stages:
+                config = make_stages_independent(world.rng, config)
             self._send(change_setting(SETTING, replace(config, training=vary_numbers(world.rng, config.training))))
         attempts = list_growth_attempts(world.state, GROWING_CONFIG)
         if attempts and attempts[-1].taken_over and world.is_due_at_random(mean_minutes=90):

@@ -23,8 +23,12 @@ SHUFFLE, PACK = "shuffle", "pack"
 #: A config whose network is too small, in the seeds that have it. Its training keeps no state.
 GROWING_CONFIG = "tiny_2p"
 DURATION_MINUTES = {"training": 12, "selfplay": 4, "evaluation": 2, "report": 6, "command": 6}
+#: The games, groups or new games for which those durations hold, and the part of them that is start-up.
+USUAL_SIZES, START_SHARE = {"selfplay": 50, "evaluation": 20, "training": 600}, 0.05
+MAX_TRAINING_FACTOR = 2
 #: The Elo that a training job adds. Most gains are too small for a promotion.
 ELO_GAINS = (-60, 0, 0, 150)
+ELO_GAINS_WITH_COLLAPSES = (*ELO_GAINS, *ELO_GAINS, -300)
 BASELINE_ELO = -400
 #: The best rating of a network that can grow, and how far a training job stays below it.
 ELO_PER_CHANNEL = 20
@@ -63,7 +67,23 @@ class Programs:
         self.elo_shortfalls: tuple[int, ...] = ELO_SHORTFALLS
 
     def draw_duration_ms(self, job: Job) -> int:
-        return int(DURATION_MINUTES.get(job.work_type, 1) * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
+        minutes = DURATION_MINUTES.get(job.work_type, 1) * self._compute_relative_size(job)
+        return int(minutes * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
+
+    def _compute_relative_size(self, job: Job) -> float:
+        """Return the factor by which a job with an automatic size takes longer than usual."""
+        state = self._world.state
+        work, config = state.work[job.work], state.config(job.config)
+        if config is None or not config.training.is_independent or is_from_user(work):
+            return 1
+        if job.work_type == "training":
+            size = int(work.spec.params["games_seen"]) - state.totals[job.config].games_at_training
+        else:
+            size = job.games or int(work.spec.params.get("groups", 0))
+        if not size or job.work_type not in USUAL_SIZES:
+            return 1
+        factor = START_SHARE + (1 - START_SHARE) * max(size, 0) / USUAL_SIZES[job.work_type]
+        return min(factor, MAX_TRAINING_FACTOR) if job.work_type == "training" else factor
 
     def lacks_arguments(self, work: Work) -> bool:
         """Return whether a user has omitted something that the item's program needs."""

@@ -25,7 +25,18 @@ from statemachine.schema.champions import PeriodCause
 from statemachine.schema.training_lines import Line
 from statemachine.state import State
 from statemachine.txn import Txn
-from tests.simulation.cluster.directed import configs, files, jobs, lines, matches, networks, nodes, restores, training
+from tests.simulation.cluster.directed import (
+    configs,
+    files,
+    jobs,
+    lines,
+    matches,
+    networks,
+    nodes,
+    pacing,
+    restores,
+    training,
+)
 from tests.simulation.cluster.directed.runner import DirectedScenario
 from tests.simulation.cluster.findings import Rule
 
@@ -51,6 +62,8 @@ class Revert(NamedTuple):
     scenario: DirectedScenario
     #: The replacement for each product attribute, by its full name.
     patches: Mapping[str, object]
+    #: The assertions that detect the same fault in the same step.
+    other_rules: tuple[Rule, ...] = ()
 
 
 def _has_reachable_copy(state: State, digest: str) -> bool:
@@ -312,11 +325,26 @@ REVERTS = {
         Rule.GROWTH,
         networks.roll_back_switch_during_training,
         {f"{_LINE}.reject_candidate": lambda *_: None, f"{_CONTROLLERS}.training.train.TRAINING_LINES": NEVER},
+        other_rules=(Rule.TRAINING,),
     ),
     "equal-time-games-are-rated": Revert(
         Rule.GROWTH,
         networks.switch_to_larger_network,
         {"statemachine.evaluation.elo.is_equal_time_pairing": lambda *_: False},
+    ),
+    "new-machines-stay-idle": Revert(
+        Rule.PACING, pacing.add_machines, {f"{_CONTROLLERS}.training.selfplay.fills_cluster": lambda state, key: False}
+    ),
+    "collapsed-model-keeps-playing": Revert(
+        Rule.PACING,
+        pacing.collapse_training,
+        {
+            f"{_CONTROLLERS}.training.selfplay_model.is_selfplay_limited_to_champion": lambda *_: False,
+            f"{_CONTROLLERS}.training.selfplay_model.has_collapsed": lambda *_: False,
+        },
+    ),
+    "collapsed-games-are-trained-on": Revert(
+        Rule.PACING, pacing.collapse_training, {"statemachine.work.window.is_from_collapsed_model": lambda *_: False}
     ),
     "promotion-deletes-games": Revert(
         Rule.FILES,

@@ -16,13 +16,15 @@ from tests.simulation.cluster.findings import Finding, Rule
 from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.pauses import PausingUser
-from tests.simulation.cluster.scenario import CONFIGS, Scenario
+from tests.simulation.cluster.programs import ELO_GAINS_WITH_COLLAPSES
+from tests.simulation.cluster.scenario import CONFIGS, Scenario, make_stages_independent
 from tests.simulation.cluster.simulation import Simulation, adapt_product
 from tests.simulation.cluster.submitter import Submitter
 from tests.simulation.cluster.trials import TrialUser
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.users import Users
 from tests.simulation.cluster.world import World
+from tests.support.state_machine import change_setting
 
 #: The time after which a cluster that starts at an earlier feature level is upgraded. Faults begin then.
 UPGRADE_HOURS = 0.5
@@ -47,7 +49,9 @@ class RandomRun(Simulation):
         super().__init__(world, Provider(world, seed), loop)
         self._trial_user = TrialUser(world)
         self._pausing_user = PausingUser(world)
-        self._growth_user = GrowthUser(world, is_active=has_growing_config(seed))
+        self._growth_user = GrowthUser(
+            world, is_active=has_growing_config(seed), has_independent_stages=self.scenario.has_independent_stages
+        )
         self._faults = Faults(world, self.agents)
         self._users = Users(world, self.storage)
         self._submitter = Submitter(world)
@@ -65,6 +69,11 @@ class RandomRun(Simulation):
             self.progress.expect_models(key)
         self._run_until(UPGRADE_HOURS, lambda: False)
         self.administrator.raise_feature_level()
+        if scenario.has_independent_stages:
+            self.programs.elo_gains = ELO_GAINS_WITH_COLLAPSES
+            for key in CONFIGS:
+                config = make_stages_independent(world.rng, world.state.stored_configs[key])
+                assert world.request(change_setting(f"config/{key}", config))
         self.pilots.restart_deadlines()
 
     def run_with_faults(self, hours: float) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -11,7 +12,7 @@ from statemachine import settings as st
 from statemachine.commands import Command
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, SizeName, Stage, Step, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope
 from statemachine.versioned_structs import convert_struct_to_type, convert_to_feature_level
@@ -61,6 +62,8 @@ class Scenario:
     restores: int
     #: The feature level at the start. The operator soon raises it to the newest one.
     first_level: int
+    #: Whether the operator lets the stages of all configs run independently, once the cluster has the newest level.
+    has_independent_stages: bool
 
     @classmethod
     def draw(cls, seed: int, rng: random.Random) -> Scenario:
@@ -75,6 +78,7 @@ class Scenario:
             failure_chance=rng.choice((0, 0.002, 0.008)),
             restores=rng.choice((0, 1, 2)),
             first_level=rng.choices(FIRST_LEVELS)[0],
+            has_independent_stages=seed % 4 != 0,
         )
 
     def build_machines(self, rng: random.Random) -> list[Machine]:
@@ -126,6 +130,16 @@ class Scenario:
         gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
         varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
         return convert_struct_to_type(convert_to_feature_level(varied_config, self.first_level), GameConfig)
+
+
+def make_stages_independent(rng: random.Random, config: GameConfig) -> GameConfig:
+    """Return a config after the switch from lockstep, in which a user has sometimes fixed some sizes."""
+    fixed_sizes = tuple(size for size in get_args(SizeName) if rng.random() < 0.1)
+    return replace(
+        config,
+        selfplay=replace(config.selfplay, played_by=rng.choice(("champion", "newest", "newest"))),
+        training=replace(config.training, pacing="independent", fixed_sizes=fixed_sizes),
+    )
 
 
 def build_tokens_and_templates() -> list[Command]:

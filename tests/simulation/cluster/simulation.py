@@ -24,6 +24,7 @@ from tests.simulation.cluster.oracle.deletions import DeletionOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
+from tests.simulation.cluster.oracle.pacing import PacingOracle
 from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
@@ -79,6 +80,7 @@ class Simulation:
         self._deletions = DeletionOracle(world)
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
+        self._pacing = PacingOracle(world, training)
         self._alerts = AlertsOracle(world)
         self.administrator = Administrator(world, storage, programs, self._spending)
         self._alert_kinds: set[str] = set()
@@ -97,17 +99,29 @@ class Simulation:
             self._deletions.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
+            self._pacing.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
     def require_new_models(self) -> None:
         """Run until every config has produced another model. No alert excuses a config that fails to."""
         started_at_ms = self.world.now_ms
-        self._run_until(RECOVERY_HOURS, lambda: not self.progress.list_configs_without_model(started_at_ms))
+
+        def have_all_trained() -> bool:
+            return not self.progress.list_configs_without_model(started_at_ms)
+
+        self._run_until(RECOVERY_HOURS, have_all_trained)
+        if all(map(self._has_enlarged_generation, self.progress.list_configs_without_model(started_at_ms))):
+            self._run_until(RECOVERY_HOURS, have_all_trained)
         if self.world.findings.by_rule:
             return
         for key in self.progress.list_configs_without_model(started_at_ms):
             self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
+
+    def _has_enlarged_generation(self, key: str) -> bool:
+        """An automatic generation can take two hours on the config's share, and longer beside other work."""
+        state = self.world.state
+        return state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
 
     def shut_down(self) -> None:
         self.administrator.shut_down()
@@ -150,6 +164,7 @@ class Simulation:
                 self.world.record_event(f"alert {alert.kind}", alert.sentence)
         self._alert_kinds = {alert.kind for alert in alerts}
         self.progress.check_alerts(alerts)
+        self._pacing.check_idle_nodes(alerts)
         self._spending.check_alerts(alerts)
         self.pilots.check_alerts(alerts)
         self.administrator.respond_to_alerts(alerts)

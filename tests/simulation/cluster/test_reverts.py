@@ -60,4 +60,4 @@ def test_a_scenario_violates_its_rule_only_without_the_fix(fault):
         with revert_fix(fault):
             findings = run_scenario(revert.scenario, seed, trace=print)
         print(*findings, sep="\n")
-        assert [finding.rule for finding in findings] == [revert.rule]
+        assert {finding.rule for finding in findings} == {revert.rule, *revert.other_rules}

@@ -221,12 +221,11 @@ class Users:
             self._set_training_vram(key, 0)
 
     def _set_training_vram(self, key: str, size_bytes: int) -> None:
-        config = self._world.state.configs()[key]
+        config = self._world.state.stored_configs[key]
         needs = self._world.state.resource_needs(config.training.stage)
         if needs.vram_bytes != size_bytes:
             stage = replace(config.training.stage, needs=replace(needs, vram_bytes=size_bytes))
-            # A paused config appears as disabled, which must not be stored in its setting.
-            changed_config = replace(config, enabled=True, training=replace(config.training, stage=stage))
+            changed_config = replace(config, training=replace(config.training, stage=stage))
             self._world.cluster.apply(change_setting(f"config/{key}", changed_config))
 
     def _change_price(self) -> None:

@@ -54,6 +54,7 @@ class LongRun(Simulation):
         self.last_read = dict.fromkeys(CONFIGS, (0, 0, 0))
         #: Peak storage of any config, as a multiple of its training window.
         self.most_windows = 0.0
+        self._largest_window = dict.fromkeys(CONFIGS, 0)
 
     def window(self, key: str, games: int | None = None) -> int:
         """Return a config's training window in games, either now or after `games` games had been played."""
@@ -86,7 +87,11 @@ class LongRun(Simulation):
             self.fleet.apply(*commands, step_ms=0)
             assert len(state.artifacts) == before - len(commands), "retention proposed to delete a needed file"
         for key in filter(state.totals.__contains__, CONFIGS):
-            windows = self.stored_bytes(key) / (BYTES_PER_GAME * self.window(key))
+            # An automatic window holds a whole generation, and games are kept while they may wait for training.
+            config = state.configs()[key]
+            games = max(config.training.games_between, config.selfplay.ahead_games // state.retention.window_multiple)
+            self._largest_window[key] = max(self._largest_window[key], self.window(key), games)
+            windows = self.stored_bytes(key) / (BYTES_PER_GAME * self._largest_window[key])
             assert windows <= TOLERANCE * (state.retention.window_multiple + EXPORTS), f"{key} stores {windows} windows"
             self.most_windows = max(self.most_windows, windows)
 

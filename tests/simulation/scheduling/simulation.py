@@ -79,8 +79,8 @@ class HealthyFleet(Fleet):
     If a whole job had one random score, the nodes would disagree, and the tests would exclude them as faulty.
     """
 
-    def __init__(self, seed: int) -> None:
-        super().__init__(peers=0, profile=Profile.FLEET)
+    def __init__(self, seed: int, profile: Profile | None = Profile.FLEET) -> None:
+        super().__init__(peers=0, profile=profile)
         self._rng = random.Random(f"games-{seed}")
         self._elo_by_model: dict[str, float] = {"": 0}
 

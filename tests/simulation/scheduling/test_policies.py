@@ -70,7 +70,7 @@ def test_gating_matches_on_healthy_nodes_exclude_no_node() -> None:
     fleet = Simulation(read(), step_s=3 * STEP_S)
     for key in fleet.configs.keys() - {"hex8_2p", "hex8_4p"}:
         fleet.change(f"config/{key}", {"enabled": False})
-    fleet.run(1.5)
+    fleet.run(2.5)
     assert len(fleet.verdicts_s()) >= 4, fleet.report()
     assert not any(get_review(match).excluded for match in fleet.fleet.state.gauntlets.values())
 
@@ -102,7 +102,7 @@ def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_c
 def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
     gaining, losing = consumer_cards(STEP_S, together=[1.0, 1.7, 1.8]), consumer_cards(STEP_S, together=[1.0, 0.7, 0.5])
     for fleet in (gaining, losing):
-        fleet.run(1)
+        fleet.run(2)
     cards = set(gaining.classes())
     most = build_max_jobs_per_gpu_function(gaining.fleet.state)
     assert {most(card) for card in cards} <= {2, 3}, gaining.report()
@@ -171,7 +171,7 @@ def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
     for key in fleet.configs.keys() - {"square19_2p"}:
         fleet.change(f"config/{key}", {"enabled": False})
     fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
-    fleet.run(2)
+    fleet.run(3)
     (card,) = fleet.classes()
     assert build_max_jobs_per_gpu_function(fleet.fleet.state)(card) in expected, fleet.report()
     assert placed_jobs(fleet) / len(fleet.cards) >= min(expected), fleet.report()

@@ -13,6 +13,8 @@ from statemachine.commands.jobs import CompleteJob, SaveCheckpoint
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import OPEN_WORK
+from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.window import has_collapsed
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine
 from tests.simulation.cluster.oracle.training import TrainingOracle
@@ -22,6 +24,8 @@ from tests.simulation.cluster.world import World
 class PlayedFile(NamedTuple):
     config: str
     games: int
+    #: The model that played the games.
+    model: str
 
 
 class Promotion(NamedTuple):
@@ -94,11 +98,14 @@ class FileOracle:
                 self._report_if_needed(digest, f"retention ({reason}) deleted every copy")
             case CompleteJob(job=name):
                 job = state.jobs[name]
+                model = state.work[job.work].spec.model
                 for output in job.outputs:
                     if output.kind == "games":
-                        self._played[output.digest] = PlayedFile(job.config, output.counts["games"])
+                        self._played[output.digest] = PlayedFile(job.config, output.counts["games"], model)
             case RegisterOrphan(digest=digest) if digest in self._played:
-                self._played[digest] = self._played.pop(digest)  # Recovered games count as the newest.
+                # Recovered games count as the newest. A further copy of a registered file changes nothing.
+                if state.artifacts[digest].created_at_ms == state.now_ms:
+                    self._played[digest] = self._played.pop(digest)
             case SaveCheckpoint(job=name, digest=digest) | SaveCheckpoint2(job=name, digest=digest):
                 self._checkpoints[state.jobs[name].work] = digest
             case TakeOverBranch(branch=key):
@@ -148,6 +155,9 @@ class FileOracle:
         for digest, file in reversed(self._played.items()):
             if missing_games <= 0:
                 return
-            if file.config in sources and self._training.exists(digest):
+            # A copy on a lost disk counts, by the limit "The cluster learns of a node's changes with a delay".
+            seems_available = digest in state.artifacts and not is_artifact_unavailable(state, digest)
+            exists = seems_available or self._training.exists(digest)
+            if file.config in sources and exists and not has_collapsed(state, file.model):
                 missing_games -= file.games
                 yield digest

@@ -8,6 +8,7 @@ from statemachine.commands import Command
 from statemachine.commands.branches import TakeBackBranch
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.evaluation.elo import get_config_match_results
 from statemachine.models.networks import list_growth_attempts
@@ -27,6 +28,7 @@ class GrowthOracle:
         self._programs = programs
         #: The time since which the running attempt should have ended, or None.
         self._overdue_since_ms: int | None = None
+        self._recovered_files: set[str] = set()
         world.cluster.observers.append(self._observe_command)
 
     def _report(self, description: str) -> None:
@@ -35,9 +37,17 @@ class GrowthOracle:
     def _get_channels(self, digest: str) -> int:
         return self._programs.weights[digest].channels
 
+    def _descends_from_recovered_model(self, digest: str) -> bool:
+        """Return whether a model can stem from a switch that is gone, by the limit "A restore forgets decisions"."""
+        while digest and digest not in self._recovered_files:
+            digest = self._programs.weights[digest].parent
+        return bool(digest)
+
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
+            case RegisterOrphan(digest=digest):
+                self._recovered_files.add(digest)
             case StartGrowth():
                 self._check_start(command)
             case SwitchNetwork(gauntlet=name):
@@ -48,7 +58,8 @@ class GrowthOracle:
             case PromoteModel(config=key, model=model, previous=previous) if key == GROWING_CONFIG and previous:
                 channels = self._get_channels(model), self._get_channels(previous)
                 # The size of an imported model is 0.
-                if all(channels) and channels[0] != channels[1] and command.evidence.kind == "gauntlet":
+                is_gated = command.evidence.kind == "gauntlet" and not self._descends_from_recovered_model(model)
+                if all(channels) and channels[0] != channels[1] and is_gated:
                     self._report(f"a gating match changed the network from {channels[1]} to {channels[0]} channels")
             case AddWork(work_type="selfplay", config=key) if key in state.index.growth_parents:
                 self._report(f"{key} plays its own games")

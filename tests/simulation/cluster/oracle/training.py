@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from typing import NamedTuple
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
@@ -10,18 +11,22 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
+from statemachine.commands.gauntlets import ConcludeGauntlet2
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.work import AddWork
 from statemachine.models.training_line import get_training_lines
-from statemachine.origins import is_pipeline_test
+from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.types import ReasonCode
 from statemachine.work import chains
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.lines import ChosenLines, Line
@@ -62,6 +67,8 @@ class TrainingOracle:
         self._promoted_models: dict[str, str] = {}
         #: The newest model that belongs to each state.
         self.models_by_state: dict[str, str] = {}
+        #: Called with the config and the model of each collapse.
+        self.collapse_observers: list[Callable[[str, str], None]] = []
         #: When the training of each config last produced a model.
         self.trained_at_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
@@ -102,6 +109,12 @@ class TrainingOracle:
             case RefuseModel(config=key, model=digest) if digest not in self._evaluated_models:
                 if self._is_in_current_line(key, digest):
                     self._report(f"{digest[:12]} continues the line of {key}, but was refused: {command.reason}")
+            case RefuseModel(config=key, model=digest):
+                self._observe_collapse(key, digest)
+            case ConcludeGauntlet2(gauntlet=name, code=ReasonCode.CLEAR_LOSS):
+                test = state.gauntlets[name]
+                if get_test_origin(test).purpose is Purpose.GATING:
+                    self._observe_collapse(test.spec.config, test.spec.candidate)
             case PromoteModel() | RollbackModel():
                 self._observe_champion(command)
             case _:
@@ -128,6 +141,23 @@ class TrainingOracle:
         line = self._lines[config].current
         return line is not None and model in line.models
 
+    def _observe_collapse(self, key: str, model: str) -> None:
+        """Take a trainer without state back to the champion, if a model that is newer than the champion is bad."""
+        state = self._world.state
+        config, champion = state.config(key), state.models.get(state.index.champions.get(key, ""))
+        if config is None or champion is None or not config.training.is_independent:
+            return
+        if not self._is_in_current_line(key, model) or state.models[model].seq < champion.seq:
+            return
+        for observe in self.collapse_observers:
+            observe(key, model)
+        line = self._lines[key].current
+        if not self._trains_with_state(key):
+            newer_models = {
+                other for other in line.models & state.models.keys() if state.models[other].seq > champion.seq
+            }
+            self._change_lines(key).current.models -= newer_models - {line.first_model}
+
     def _observe_champion(self, command: PromoteModel | RollbackModel) -> None:
         key, model, replaced = command.config, command.model, command.previous
         if model == replaced or key in self._undecided:
@@ -149,8 +179,18 @@ class TrainingOracle:
             follows_champion or (is_chosen and replaced not in line.models and self._can_resume(line))
         ):
             self._change_lines(key).resume_line(line)
-        if is_chosen and not self._trains_with_state(key):
+        config = self._world.state.config(key)
+        check = self._find_check_that_caused_rollback(command)
+        if check is not None and config is not None and config.training.is_independent:
+            if check.reason_code is ReasonCode.CLEAR_LOSS:
+                self._observe_collapse(key, replaced)
+        elif is_chosen and not self._trains_with_state(key):
             self._change_lines(key).abandon_descendants(replaced, model)
+
+    def _find_check_that_caused_rollback(self, command: PromoteModel | RollbackModel) -> Gauntlet | None:
+        """Return the regression check that the controller names in its reason."""
+        reason = command.reason if isinstance(command, RollbackModel) else ""
+        return self._world.state.gauntlets.get(reason.rpartition(" ")[2])
 
     def _check_promotion_by_pipeline(self, promotion: PromoteModel) -> None:
         """Only a match that a user has asked for may bring back a line that the operator has left."""
@@ -172,6 +212,7 @@ class TrainingOracle:
             case StartBranches(branches=specs) | StartPopulation(members=specs):
                 for spec in specs:
                     self._restart_lines(spec.branch, state.branches[spec.branch].model)
+                    self._inherit_head(spec.branch, spec.parent)
             case StartGrowth(branch=key):
                 self._restart_lines(key, "")
             case EndRound(round=finished) if finished.weakest:
@@ -184,6 +225,15 @@ class TrainingOracle:
                 self._observe_branch_promotion(state.gauntlets[name].spec.config)
             case TakeBackBranch(branch=key):
                 self._observe_branch_rollback(key)
+
+    def _inherit_head(self, key: str, parent: str) -> None:
+        """Let a branch continue from any model of its parent's line, if the parent does not wait for its gate."""
+        line, parent_line = self._lines[key].current, self._lines[parent].current
+        state = self._world.state
+        if line is None or not state.stored_configs[parent].training.is_independent:
+            return
+        stored_models = {step.model for step in get_training_lines(state, key)[0]}
+        line.models |= stored_models & (parent_line.models if parent_line is not None else stored_models)
 
     def _observe_branch_promotion(self, key: str) -> None:
         branch = self._world.state.branches[key]

@@ -1,0 +1,118 @@
+"""Asserts that a config with independent stages uses idle machines, and that a collapsed model does no harm."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from statemachine.alarms.failing import MAX_BACKOFF_MS
+from statemachine.commands import Command
+from statemachine.commands.deletions import DeleteResource
+from statemachine.commands.gauntlets import ConcludeGauntlet
+from statemachine.commands.models import SkipCandidate
+from statemachine.commands.work import AddWork
+from statemachine.query_results import Alarm
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.oracle.progress import CAUSES
+from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.programs import find_input, is_from_user
+from tests.simulation.cluster.units import MINUTE_MS
+from tests.simulation.cluster.world import World
+
+#: The longest time for which a node may be idle while a trainer waits for games.
+MAX_IDLE_MS = 20 * MINUTE_MS
+
+
+class PacingOracle:
+    def __init__(self, world: World, training: TrainingOracle) -> None:
+        self._world = world
+        #: The time since which each pair of a config and a node has been idle.
+        self._idle_since_ms: dict[tuple[str, str], int] = {}
+        #: The collapsed models whose games no training job may read.
+        self._collapsed_models: set[str] = set()
+        #: The champion at each config's collapse, which must play until another gating match has ended.
+        self._champions_on_duty: dict[str, str] = {}
+        world.cluster.observers.insert(0, self._observe_command)
+        training.collapse_observers.append(self._observe_collapse)
+
+    def _report(self, description: str) -> None:
+        self._world.findings.report(Rule.PACING, description)
+
+    def observe_restore(self) -> None:
+        """Forget the collapses, which is the limit "A restore forgets decisions"."""
+        self._collapsed_models.clear()
+        self._champions_on_duty.clear()
+        self._idle_since_ms.clear()
+
+    def _observe_collapse(self, key: str, model: str) -> None:
+        self._world.record_event("collapse", f"{model[:12]} of {key}")
+        self._collapsed_models.add(model)
+        self._champions_on_duty[key] = self._world.state.index.champions[key]
+
+    def _observe_command(self, command: Command) -> None:
+        state = self._world.state
+        self._collapsed_models.difference_update(state.index.champions.values())
+        match command:
+            case ConcludeGauntlet(gauntlet=name):
+                self._champions_on_duty.pop(state.gauntlets[name].spec.config, None)
+            case DeleteResource():
+                self._champions_on_duty.pop(command.resource.removeprefix("config/"), None)
+            case SkipCandidate(model=digest):
+                tests = (state.gauntlets[name] for name in state.index.tests.get(digest, ()))
+                if state.models[digest].status == "rejected" and any(test.status == "running" for test in tests):
+                    self._report(f"{digest[:12]} was skipped during its gating match")
+            case AddWork(work=name, config=key) if name in state.work and not is_from_user(state.work[name]):
+                self._check_new_item(name, key)
+
+    def _check_new_item(self, name: str, key: str) -> None:
+        state = self._world.state
+        item, champion = state.work[name], self._champions_on_duty.get(key)
+        if champion is None or champion != state.index.champions.get(key):
+            self._champions_on_duty.pop(key, None)
+        elif item.spec.work_type == "selfplay" and find_input(item, "model") != champion:
+            self._report(f"{name} does not play with the champion, although {key} has just collapsed")
+        files = (state.artifacts[digest] for digest in item.reads if digest in state.artifacts)
+        if any(file.kind == "games" and file.parent in self._collapsed_models for file in files):
+            self._report(f"{name} reads the games of a collapsed model")
+
+    def check_idle_nodes(self, alerts: Sequence[Alarm]) -> None:
+        world, state = self._world, self._world.state
+        idle_nodes = [name for name in state.peers if self._is_idle(name)]
+        keys = [key for key, config in state.configs().items() if self._waits_for_games(key, config, alerts)]
+        pairs = ((key, node) for key in keys for node in idle_nodes)
+        self._idle_since_ms = {pair: self._idle_since_ms.get(pair, world.now_ms) for pair in pairs}
+        for (key, node), since_ms in self._idle_since_ms.items():
+            if world.now_ms - max(since_ms, world.machines[node].worked_at_ms or 0) > MAX_IDLE_MS:
+                self._report(f"{node} is idle, although the trainer of {key} waits for games")
+
+    def _is_idle(self, name: str) -> bool:
+        """Return whether a healthy node with a free GPU has no job."""
+        state, machine = self._world.state, self._world.machines.get(name)
+        peer = state.peers[name]
+        if machine is None or not machine.is_on or machine.defect or machine.gpu_environment.notebook_bytes:
+            return False
+        is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
+        return is_available and len(peer.facts.gpus) > len(peer.gpu_drains) and not state.index.live_jobs_of(name)
+
+    def _waits_for_games(self, key: str, config: GameConfig, alerts: Sequence[Alarm]) -> bool:
+        """Return whether a config has queued nothing that could use a node, although no fixed size holds it back."""
+        state = self._world.state
+        is_playing = config.enabled and config.selfplay.stock > 0 and key in state.index.champions
+        if not is_playing or not all(map(config.training.is_automatic, ("ahead_games", "stock"))):
+            return False
+        if any(alert.kind in CAUSES for alert in alerts):
+            return False
+        control = state.config_controls.get(key)
+        items = (item for item in state.work.values() if item.spec.config == key)
+        is_training = any(
+            item.spec.work_type not in ("selfplay", "evaluation")
+            and (item.status in OPEN_WORK or self._is_recent(item))
+            for item in items
+        )
+        is_queued = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) > 0
+        return not (is_training or is_queued or (control is not None and control.limits))
+
+    def _is_recent(self, item: Work) -> bool:
+        """Return whether training is about to be repeated after a delay."""
+        return item.status != "completed" and self._world.state.now_ms - item.finished_at_ms < MAX_BACKOFF_MS
