@@ -84,6 +84,7 @@ nav:
       - operations/troubleshooting.md
   - Concepts:
       - concepts/pipeline.md
+      - concepts/pacing.md
       - concepts/gating.md
       - concepts/verdicts.md
       - concepts/architecture.md

@@ -40,7 +40,9 @@ def page() -> Iterator[str]:
         "`[loop.selfplay]`, `[loop.training]` and `[loop.gate]` accept the fields of "
         "[Selfplay](cluster-settings.md#selfplay), [Training](cluster-settings.md#training) and "
         "[Gate](cluster-settings.md#gate). Those tables also show the values that `projects add` chooses for fields "
-        "that the file does not set."
+        "that the file does not set. A size that the file sets is not "
+        "[automatic](../concepts/pacing.md#automatic-sizes). To use the file's sizes only as initial values, set "
+        "`fixed_sizes = []` in `[loop.training]`."
     )
     yield "## Stages"
     stage_rows = [(code(f"[{name}]"), key["description"]) for name, key in stages.items()]
