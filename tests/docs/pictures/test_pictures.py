@@ -1,4 +1,4 @@
-"""The files in docs/images are those that `make pictures` generates, and the manual uses all of them."""
+"""The files in docs/images come from `make pictures` or from a benchmark, and the manual uses all of them."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ import re
 
 from tests.docs.pictures.catalog import IMAGES, MAX_FILE_BYTES, PICTURES, ROOT
 
+#: The images that a benchmark draws. The benchmark page gives their commands.
+CHARTS = ("fleet-scaling",)
+
 
 def test_the_files_are_the_pictures_of_the_catalog() -> None:
-    assert {path.name for path in IMAGES.iterdir()} == {f"{name}.png" for name in PICTURES}
+    assert {path.name for path in IMAGES.iterdir()} == {f"{name}.png" for name in (*PICTURES, *CHARTS)}
 
 
 def test_the_pages_show_every_picture_and_no_other_file() -> None:
@@ -17,7 +20,7 @@ def test_the_pages_show_every_picture_and_no_other_file() -> None:
         for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
         for target in re.findall(r"!\[[^\]]+\]\(([^)\s]+)\)", page.read_text())
     }
-    assert shown_files == {IMAGES / f"{name}.png" for name in PICTURES}
+    assert shown_files == {IMAGES / f"{name}.png" for name in (*PICTURES, *CHARTS)}
 
 
 def test_every_file_is_small() -> None:
