@@ -438,3 +438,12 @@ def test_training_does_not_fall_back_into_a_line_that_the_config_has_left():
     assert find_reason_training_must_wait(cluster.state, CONFIG) is not None
     cluster.apply_steps(RemoveArtifacts("lost", (digest_of_state("b1"),)))
     assert (cluster.head(), find_reason_training_must_wait(cluster.state, CONFIG)) == (("b1", ""), None)
+
+
+def test_a_state_whose_model_is_lost_does_not_get_a_model_that_was_rolled_back() -> None:
+    cluster = LineCluster()
+    cluster.train("g1", "g2")
+    cluster.promote("g1")
+    cluster.roll_back("g0")
+    cluster.apply_steps(DropHolder(digest_of("g2"), "a"))
+    assert cluster.head() == ("g0", "g2")
