@@ -9,8 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.query_results import Alarm
+from statemachine.schema.work import LIVE_WORK
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
@@ -111,17 +113,19 @@ class Simulation:
             return not self.progress.list_configs_without_model(started_at_ms)
 
         self._run_until(RECOVERY_HOURS, have_all_trained)
-        if all(map(self._has_enlarged_generation, self.progress.list_configs_without_model(started_at_ms))):
+        if all(map(self._may_need_longer, self.progress.list_configs_without_model(started_at_ms))):
             self._run_until(RECOVERY_HOURS, have_all_trained)
         if self.world.findings.by_rule:
             return
         for key in self.progress.list_configs_without_model(started_at_ms):
             self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
 
-    def _has_enlarged_generation(self, key: str) -> bool:
-        """An automatic generation can take two hours on the config's share, and longer beside other work."""
+    def _may_need_longer(self, key: str) -> bool:
+        """Return whether a config's training job is running, or its automatic generation can take several hours."""
         state = self.world.state
-        return state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
+        training = find_unfinished_training_item(state, key)
+        is_enlarged = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
+        return is_enlarged or (training is not None and training.status in LIVE_WORK)
 
     def shut_down(self) -> None:
         self.administrator.shut_down()
