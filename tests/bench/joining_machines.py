@@ -68,8 +68,10 @@ def measure_games(cluster: TestCluster, project: Path, seconds: float) -> int:
     wait_until(lambda: read_total(voter, "training_jobs"), "the first training job", 3_600)
     for node in joining_nodes:
         node.start()
+    # The sizes get a fixed time to adapt. Waiting for a condition would hide a slow adaptation.
     time.sleep(SETTLING_S)
     earlier_games = read_total(voter, "games")
+    # This is the measured interval of wall time, and nothing is asserted about it.
     time.sleep(seconds)
     games = read_total(voter, "games") - earlier_games
     print(run_command(voter, "configs", "show", KEY))
