@@ -23,7 +23,7 @@ from statemachine.schema.peers import Peer
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
 #: Maximum number of quarantined nodes that are listed by name.
 MAX_LISTED_QUARANTINED = 5
-#: Maximum number of configs whose limits are listed. Those that leave machines unused come first.
+#: Maximum number of configs whose bottlenecks are listed. Those that leave machines unused come first.
 MAX_LISTED_BOTTLENECKS = 3
 #: Separates an alert from its advice, which is any later clause with a command.
 ADVICE = re.compile(r"; (?=[^;`]*`ringrift-node )")
