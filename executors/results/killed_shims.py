@@ -12,7 +12,9 @@ Every failure has the exit code of SIGKILL, so `user` and `oom` count as externa
 from __future__ import annotations
 
 import signal
+from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from executors.results.outcome import OUT_OF_MEMORY_ADVICE, Failure
@@ -26,6 +28,9 @@ STALLED_PERCENT = 25.0
 TELLING_SHARE = 0.5
 #: A job that exceeds its reservation by less than this share of the limit is not blamed before a larger job.
 OVERRUN_SHARE = 0.1
+
+#: The signal with which the shim has ended the job, by the cause in its exit record.
+SIGNALS_BY_CAUSE = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
 
 SHIM_SIGNAL_ADVICE = (
     "The cluster did not send this signal. Check the program for commands such as `kill $PPID` or `pkill -f python`."
@@ -61,6 +66,13 @@ class KillEvidence(Struct, frozen=True):
     machine_oom_kills: int
     #: One sample for each job that was killed at the same time.
     samples: tuple[MemorySample, ...]
+
+
+def decode_kill_evidence(record: dict[str, Any] | None) -> KillEvidence | None:
+    try:
+        return msgspec.convert(record, KillEvidence)
+    except msgspec.ValidationError:
+        return None  # The shim has taken no sample, or the disk was full.
 
 
 def classify_killed_shim(job: str, evidence: KillEvidence) -> Failure:

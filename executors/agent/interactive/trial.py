@@ -20,9 +20,9 @@ from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
 from executors.process import control as process_control
-from executors.process import job_cache, shim, shim_client
+from executors.process import job_cache, kill_evidence, shim, shim_client
 from executors.process.control import ProcessIdentity
-from executors.results import collect
+from executors.results import collect, killed_shims
 from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import Failure, Success, is_inside_out_dir
 from executors.results.progress import ProgressReader
@@ -90,6 +90,7 @@ class Trial:
         if machine_speed.template_needs_speed_benchmark(template):
             template = machine_speed.add_speed_to_template(template, machine_speed.benchmark_local_machine_speed())
         self._process: ProcessIdentity | None = None
+        self._is_kill_requested = False
         self._inherited = dict(os.environ if inherited is None else inherited)
         self._template = template
         try:
@@ -152,7 +153,7 @@ class Trial:
         TrialError if the shim cannot be started.
         """
         boot_id = host.boot_id()
-        order = replace(self.rendered, grace_s=self._grace_s)
+        order = replace(self.rendered, grace_s=self._grace_s, sample_memory=True)
         if pipes is not None:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
         start_s = time.monotonic()
@@ -191,6 +192,7 @@ class Trial:
     def kill(self) -> None:
         """Kill the program without waiting for it to exit. Thread-safe."""
         if self._process is not None:
+            self._is_kill_requested = True
             process_control.request_job_kill(self._process, host.boot_id())
 
     def _build_trial_report(self, cause: str, seconds: float, progress: Progress | None, stop_seconds: float) -> Report:
@@ -205,6 +207,8 @@ class Trial:
             is_result_optional=self._is_result_optional,
         )
         exit_record = shim_client.read_exit_record(self.folder.path)
+        if isinstance(verdict, Failure) and not cause and not self._is_kill_requested:
+            verdict = self._attribute_signal_to_shim(verdict, exit_record)
         report = Report(
             argv=self.rendered.argv,
             cwd=self.rendered.cwd,
@@ -230,6 +234,15 @@ class Trial:
             verdict = Failure("no_output", missing, verdict.exit_code)
         verdict = explain_missing_gpu(verdict, self._job.needs, self._job.gpus)
         return replace(report, error_class=verdict.error_class, error=verdict.error)
+
+    def _attribute_signal_to_shim(self, failure: Failure, exit_record: shim_client.ExitRecord | None) -> Failure:
+        """Return the failure that the cluster reports if another process has signaled the shim."""
+        if exit_record is None:
+            evidence = killed_shims.decode_kill_evidence(kill_evidence.record_kill_evidence(self.folder.path))
+            return failure if evidence is None else killed_shims.classify_killed_shim(self._job.job, evidence)
+        if exit_record.cause in killed_shims.SIGNALS_BY_CAUSE and failure.error_class == "stopped":
+            return killed_shims.build_signaled_shim_failure(killed_shims.SIGNALS_BY_CAUSE[exit_record.cause])
+        return failure
 
     def _list_output_files(self, success: Success) -> tuple[tuple[Made, ...], str]:
         outputs = []

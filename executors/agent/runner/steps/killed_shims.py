@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import signal
 from pathlib import Path
-
-import msgspec
 
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.process import shim, shim_client
 from executors.process.kill_evidence import EVIDENCE_FILE
-from executors.results.killed_shims import KillEvidence, build_signaled_shim_failure, classify_killed_shim
+from executors.results import killed_shims
 from statemachine.feature_levels import KILLED_SHIMS
 
 #: A shutdown or a batch system sends SIGTERM to the shims and the node at once. The node has reacted within this time.
 SHUTDOWN_NOTICE_S = 2.5
-#: The signal with which the shim has ended the job, by the cause in its exit record.
-_SIGNALS_BY_CAUSE = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
 
 
 async def attribute_killed_shim(runner: JobContext, outcome: JobOutcome) -> None:
@@ -30,18 +25,15 @@ async def attribute_killed_shim(runner: JobContext, outcome: JobOutcome) -> None
         # Only jobs that started at the required feature level have evidence. A restarted node may not know the level.
         evidence = await resources.run_in_disk_pool(_read_kill_evidence, runner.folder.path)
         if evidence is not None:
-            outcome.record_failure(classify_killed_shim(runner.job.job, evidence))
+            outcome.record_failure(killed_shims.classify_killed_shim(runner.job.job, evidence))
         return
-    was_terminated = ended.cause in _SIGNALS_BY_CAUSE and outcome.failure.error_class == "stopped"
+    was_terminated = ended.cause in killed_shims.SIGNALS_BY_CAUSE and outcome.failure.error_class == "stopped"
     if was_terminated and resources.replica.feature_level >= KILLED_SHIMS and await _has_node_kept_running(runner):
-        outcome.record_failure(build_signaled_shim_failure(_SIGNALS_BY_CAUSE[ended.cause]))
+        outcome.record_failure(killed_shims.build_signaled_shim_failure(killed_shims.SIGNALS_BY_CAUSE[ended.cause]))
 
 
-def _read_kill_evidence(job_dir: Path) -> KillEvidence | None:
-    try:
-        return msgspec.convert(shim.read_json_record(str(job_dir / EVIDENCE_FILE)), KillEvidence)
-    except msgspec.ValidationError:
-        return None  # The shim has taken no sample, or the disk was full.
+def _read_kill_evidence(job_dir: Path) -> killed_shims.KillEvidence | None:
+    return killed_shims.decode_kill_evidence(shim.read_json_record(str(job_dir / EVIDENCE_FILE)))
 
 
 async def _has_node_kept_running(runner: JobContext) -> bool:

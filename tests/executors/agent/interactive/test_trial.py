@@ -576,3 +576,10 @@ def test_a_report_is_json_for_programs(tmp_path: Path) -> None:
     decoded = json.loads(msgspec.json.encode(report))
     assert decoded["counts"] == {"games": 1}
     assert "HOME" not in decoded["env"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_a_program_that_signals_its_shim_fails_as_in_the_cluster(tmp_path: Path, number: signal.Signals) -> None:
+    script = f"kill -{number.value} $PPID; exec sleep 600"
+    report = Trial(tmp_path, Template(argv=("sh", "-c", script)), {}, {}).run()
+    assert (report.verdict, report.error_class, report.exit_code) == ("failed", "user", 128 + number)
