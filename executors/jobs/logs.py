@@ -21,7 +21,7 @@ from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
-from executors.text.log_gaps import format_gap_marker, is_gap_marker
+from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker, is_gap_marker
 
 Stream = Literal["stdout", "stderr", "shim"]
 MAX_TAIL_BYTES = 1024 * 1024
@@ -145,6 +145,8 @@ class LogFollower:
         with StoredLog(str(self._folder), self._stream) as log:
             if log.end < self._offset:
                 self._offset = 0  # A shim of release 0.5.0 or earlier has truncated the log.
+            if log.start < 0 < log.end and self._offset == 0:
+                yield ROTATED_PART_MARKER
             yield from _read_chunks(log, self._offset)
             self._offset = log.end
 

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 
-_GAP = re.compile(rb"\[ringrift: the output from byte (\d{1,19}) to byte (\d{1,19}) was discarded[^\n\]]*\]\n")
+_GAP = re.compile(
+    rb"\[ringrift: the (?:output from byte (\d{1,19}) to byte (\d{1,19}) was discarded|rotated part)[^\n\]]*\]\n"
+)
+#: Precedes a followed log whose earlier part, written by a shim of release 0.5.0 or earlier, has no known offset.
+ROTATED_PART_MARKER = b"[ringrift: the rotated part of this log is omitted; `logs` without --follow prints it]\n"
 #: More than the length of any marker.
 _MAX_MARKER_BYTES = 256
 
@@ -33,7 +37,7 @@ class LogPosition:
         text_offset = self.offset - len(self._tail)
         tail_start = max(len(text) - _MAX_MARKER_BYTES, 0)
         for marker in _GAP.finditer(text):
-            start, end = int(marker[1]), int(marker[2])
+            start, end = int(marker[1] or 0), int(marker[2] or 0)
             # A job can print the markers of another job's log, but those do not name their own position.
             if text_offset + marker.start() == (start + 1 if start else 0):
                 text_offset = end - marker.end()

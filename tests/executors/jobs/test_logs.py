@@ -6,9 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.logs import REPEAT_BYTES, TAIL_LIMIT_NOTE, JobLogReader, JobLogsNotFound, read_last_output_lines
+from executors.jobs.logs import (
+    REPEAT_BYTES,
+    TAIL_LIMIT_NOTE,
+    JobLogReader,
+    JobLogsNotFound,
+    LogFollower,
+    read_last_output_lines,
+)
 from executors.process.kill_evidence import EVIDENCE_FILE
-from executors.text.log_gaps import is_gap_marker
+from executors.text.log_gaps import ROTATED_PART_MARKER, LogPosition, is_gap_marker
 from tests.support.job_logs import write_log
 
 
@@ -32,6 +39,19 @@ def test_a_tail_reaches_into_the_older_half(tmp_path: Path) -> None:
     path = folder(tmp_path, "a.1-3", "new\n")
     (path / "stdout.log.1").write_text("older\nold\n")
     assert JobLogReader(tmp_path).tail("a.1", lines=2) == "old\nnew\n"
+
+
+def test_following_marks_the_rotated_part_of_an_earlier_release_and_resumes_exactly(tmp_path: Path) -> None:
+    path = folder(tmp_path, "a.1-3", "new\n")
+    (path / "stdout.log.1").write_text("old\n")
+    follower = LogFollower(path, "stdout")
+    chunks = list(follower.read_new_chunks())
+    assert chunks == [ROTATED_PART_MARKER, b"new\n"]
+    assert list(follower.read_new_chunks()) == []
+    position = LogPosition()
+    for chunk in chunks:
+        position.advance(chunk)
+    assert position.offset == len(b"new\n")
 
 
 def test_a_job_with_slashes_has_a_folder_and_the_highest_fence_wins(tmp_path: Path) -> None:
