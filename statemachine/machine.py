@@ -48,7 +48,7 @@ from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.models import training_line
-from statemachine.nodes import peers
+from statemachine.nodes import membership
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State
 from statemachine.transitions import HANDLERS as HANDLERS
@@ -96,7 +96,7 @@ def run_with_origin(txn: Txn, cmd: AttributedCommand) -> Any:
 check_transitions_match_commands(get_args(Command))
 
 DEADLINE_HANDLERS: dict[str, Handler] = {
-    "peers": peers.handle_node_deadline,
+    "peers": membership.handle_node_deadline,
     "work": work_queue.handle_item_deadline,
     "jobs": job_lifecycle.handle_job_deadline,
     "requests": cluster_control.delete_expired_request,

@@ -14,7 +14,7 @@ from statemachine.indexes import Indexes
 from statemachine.indexes.artifacts import ArtifactIndexes
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
-from statemachine.indexes.peers import PeerIndexes
+from statemachine.indexes.nodes import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema import TABLES

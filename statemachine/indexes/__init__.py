@@ -18,7 +18,7 @@ from statemachine.indexes.artifacts import ArtifactIndexes
 from statemachine.indexes.groups import update_row_in_index_by_config
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
-from statemachine.indexes.peers import PeerIndexes
+from statemachine.indexes.nodes import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.indexes.work import WorkIndexes

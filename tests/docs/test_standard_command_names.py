@@ -16,7 +16,7 @@ ALIAS_SECTION = re.compile(r"^#+ (?:Aliases|Renamed commands)\n.*?(?=^#|\Z)", fl
 FROZEN = {
     ("statemachine/experiments/branches.py", "workload"),
     ("statemachine/models/registry.py", "feature-level"),
-    ("statemachine/nodes/peers.py", "voters"),
+    ("statemachine/nodes/membership.py", "voters"),
 }
 
 

@@ -14,9 +14,9 @@ from executors.engines import openspiel_rules, python_games
 from executors.text.plurals import format_count
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.configs import parse_assignments
+from ringrift_cluster.cli.commands.projects import game_module
+from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.commands.workload import game_module
-from ringrift_cluster.cli.commands.workload.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, Config, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option

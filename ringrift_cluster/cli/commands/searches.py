@@ -16,8 +16,8 @@ from ringrift_cluster.cli.commands.conditions import (
     parse_condition_params,
     warn_if_project_file_differs,
 )
+from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.commands.settings import format_changed_setting
-from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.checks import refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (

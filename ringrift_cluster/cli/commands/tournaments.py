@@ -16,7 +16,7 @@ from ringrift_cluster.cli.commands.conditions import (
     parse_condition_params,
     warn_if_project_file_differs,
 )
-from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
+from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import MODEL, infer_config, list_root_configs
 from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason

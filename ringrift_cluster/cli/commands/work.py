@@ -161,7 +161,7 @@ def parse_resource_needs(text: str) -> Needs | None:
 def _warn_about_replaced_needs(client: Client, item: NewWork, option: str) -> None:
     """Print the requirements of an item's template or stage that the `--needs` value `option` does not mention."""
     # Imported here because the other `work` commands do not need the parser of ringrift.toml.
-    from ringrift_cluster.cli.commands.workload.requirement_output import describe_requirements_lost_by_item
+    from ringrift_cluster.cli.commands.projects.requirement_output import describe_requirements_lost_by_item
 
     names = (part.partition("=")[0].strip() for part in option.split(","))
     given_fields = {cli_names.STORED_NEEDS.get(name, name) for name in names}

@@ -171,7 +171,7 @@ REVERTS = {
     "removed-node-restarts-training": Revert(
         Rule.TRAINING,
         training.switch_off_holder_of_newest_state,
-        {"statemachine.nodes.peers.DEAD_NODE_RETENTION": NEVER},
+        {"statemachine.nodes.membership.DEAD_NODE_RETENTION": NEVER},
     ),
     "recovered-state-expires": Revert(
         Rule.PROGRESS,
@@ -196,7 +196,7 @@ REVERTS = {
         files.take_snapshot_after_refused_removal,
         {
             "statemachine.txn.Txn._mirror_rollback_in_snapshot_tables": lambda txn: None,
-            "statemachine.nodes.peers.SORTED_HOLDER_REMOVAL": NEVER,
+            "statemachine.nodes.membership.SORTED_HOLDER_REMOVAL": NEVER,
         },
     ),
     "offer-is-trusted": Revert(
@@ -314,7 +314,7 @@ REVERTS = {
     "exclusive-gpu-is-shared": Revert(
         Rule.REQUIREMENTS,
         jobs.submit_small_items_to_exclusive_gpu,
-        {"statemachine.nodes.peers.GPU_SHARING_REPORTS": NEVER},
+        {"statemachine.nodes.membership.GPU_SHARING_REPORTS": NEVER},
     ),
     "desktop-blocks-training": Revert(
         Rule.PROGRESS,

@@ -24,10 +24,14 @@ def test_a_revert_still_applies(fault):
 @pytest.mark.parametrize(
     ("target", "replacement", "error"),
     [
-        pytest.param("statemachine.nodes.peers.NO_SUCH_RULE", NEVER, AttributeError, id="missing"),
-        pytest.param("statemachine.nodes.peers.DEAD_NODE_RETENTION", DEAD_NODE_RETENTION, ValueError, id="unchanged"),
+        pytest.param("statemachine.nodes.membership.NO_SUCH_RULE", NEVER, AttributeError, id="missing"),
+        pytest.param(
+            "statemachine.nodes.membership.DEAD_NODE_RETENTION", DEAD_NODE_RETENTION, ValueError, id="unchanged"
+        ),
         pytest.param("statemachine.feature_levels.DEAD_NODE_RETENTION", NEVER, LookupError, id="unused"),
-        pytest.param("statemachine.nodes.peers.record_heartbeats", lambda txn: {}, LookupError, id="read-at-import"),
+        pytest.param(
+            "statemachine.nodes.membership.record_heartbeats", lambda txn: {}, LookupError, id="read-at-import"
+        ),
         pytest.param("statemachine.work.eligibility.is_pipeline_item", lambda: False, TypeError, id="signature"),
     ],
 )

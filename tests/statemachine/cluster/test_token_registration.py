@@ -12,7 +12,7 @@ from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
 from statemachine.feature_levels import REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
-from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
+from statemachine.nodes.membership import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import StateMachineCluster, Step, change_setting, digest_of, given, join_node
 

@@ -21,7 +21,7 @@ from statemachine.commands.tokens import (
     RevokeToken,
 )
 from statemachine.errors import Code
-from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
+from statemachine.nodes.membership import EPHEMERAL_RETENTION_MS
 from statemachine.schema.peers import PREEMPTED, STOPPING
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import (

@@ -9,7 +9,7 @@ from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.orphans import ReportOrphanedStates
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
 from statemachine.feature_levels import DEAD_NODE_RETENTION, SUPPORTED_FEATURE_LEVEL
-from statemachine.nodes import peers
+from statemachine.nodes import membership
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
 from statemachine.types import VoterInfo
@@ -29,7 +29,7 @@ RETENTION_MS = 200_000
 
 @pytest.fixture(autouse=True)
 def _check_often(monkeypatch):
-    monkeypatch.setattr(peers, "RETAINED_NODE_CHECK_MS", 10_000)
+    monkeypatch.setattr(membership, "RETAINED_NODE_CHECK_MS", 10_000)
 
 
 def after_outage(kind: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:

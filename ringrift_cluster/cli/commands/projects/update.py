@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, register_project
-from ringrift_cluster.cli.commands.workload.game_module_update import find_game_project, update_game_project
-from ringrift_cluster.cli.commands.workload.requirement_output import describe_lost_requirements
-from ringrift_cluster.cli.commands.workload.versions import publish_code_version
+from ringrift_cluster.cli.commands.projects.add import ProjectOption, register_project
+from ringrift_cluster.cli.commands.projects.game_module_update import find_game_project, update_game_project
+from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
+from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text

@@ -91,7 +91,7 @@ def test_a_drain_that_is_no_longer_watched_says_that_it_goes_on(cli: Any, monkey
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("ringrift_cluster.cli.commands.peers.watch_drain", interrupted)
+    monkeypatch.setattr("ringrift_cluster.cli.commands.nodes.watch_drain", interrupted)
     said = cli("drain", "gpu-1", "--monitor", code=130)
     assert "ringrift-node nodes undrain gpu-1" in said
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.cli.commands.workload.versions import NO_PROJECTS, build_code_version_table
+from ringrift_cluster.cli.commands.projects.versions import NO_PROJECTS, build_code_version_table
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.format import format_time_ago

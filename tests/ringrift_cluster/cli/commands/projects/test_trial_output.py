@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.cli.commands.workload import trial_output
-from ringrift_cluster.cli.commands.workload.trial_output import TrialProgressPrinter
+from ringrift_cluster.cli.commands.projects import trial_output
+from ringrift_cluster.cli.commands.projects.trial_output import TrialProgressPrinter
 
 
 def test_running_trials_leave_no_lines_unless_they_are_slow(

@@ -14,20 +14,20 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.commands.workload import local_gpus, requirement_output
-from ringrift_cluster.cli.commands.workload.adoption_output import (
+from ringrift_cluster.cli.commands.projects import local_gpus, requirement_output
+from ringrift_cluster.cli.commands.projects.registration_output import (
     AdoptionResult,
     format_adoption_result,
     format_next_steps,
     wait_for_first_job,
 )
-from ringrift_cluster.cli.commands.workload.adoption_trials import (
+from ringrift_cluster.cli.commands.projects.registration_trials import (
     TrialResultsForPlayerCount,
     run_trials,
     upload_initial_models,
 )
-from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
-from ringrift_cluster.cli.commands.workload.versions import publish_code_version
+from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
+from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option

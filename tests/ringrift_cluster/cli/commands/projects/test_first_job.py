@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.cli.commands.workload import adoption_output
+from ringrift_cluster.cli.commands.projects import registration_output
 from ringrift_cluster.client import Client
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.support.fake_voters import FakeVoter
@@ -35,8 +35,10 @@ def test_only_a_config_that_can_start_is_awaited(
     )
     cli(*command)
     sleeps: list[float] = []
-    clock = SimpleNamespace(monotonic=lambda: len(sleeps) * adoption_output.FIRST_JOB_TIMEOUT_S, sleep=sleeps.append)
-    monkeypatch.setattr(adoption_output, "time", clock)
+    clock = SimpleNamespace(
+        monotonic=lambda: len(sleeps) * registration_output.FIRST_JOB_TIMEOUT_S, sleep=sleeps.append
+    )
+    monkeypatch.setattr(registration_output, "time", clock)
     with Client(url) as client:
-        adoption_output.wait_for_first_job(client, "othello")
+        registration_output.wait_for_first_job(client, "othello")
     assert bool(sleeps) is waits

@@ -12,7 +12,7 @@ import msgspec
 
 from executors.engines.python_game_check import GameReport
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.commands.workload import game_module
+from ringrift_cluster.cli.commands.projects import game_module
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.config.openspiel_settings import OPENSPIEL
 from ringrift_cluster.projects import game_modules, manifest, setting_changes

@@ -24,10 +24,10 @@ from executors.jobs.templates import (
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.init import print_project_file_schema
-from ringrift_cluster.cli.commands.workload.adopt import register_project
-from ringrift_cluster.cli.commands.workload.overview import list_projects, show_project
-from ringrift_cluster.cli.commands.workload.update import upload_project_code
-from ringrift_cluster.cli.commands.workload.versions import list_code_versions, select_code_version
+from ringrift_cluster.cli.commands.projects.add import register_project
+from ringrift_cluster.cli.commands.projects.overview import list_projects, show_project
+from ringrift_cluster.cli.commands.projects.update import upload_project_code
+from ringrift_cluster.cli.commands.projects.versions import list_code_versions, select_code_version
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,

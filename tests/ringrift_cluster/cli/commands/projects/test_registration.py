@@ -7,11 +7,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.commands.workload.adoption_trials import TrialResultsForPlayerCount, upload_initial_models
+from ringrift_cluster.cli.commands.projects.registration_trials import TrialResultsForPlayerCount, upload_initial_models
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.stage_trials import StageResult
-from tests.ringrift_cluster.cli.commands.workload.test_requirements import STAGES, adopt, voter, write_manifest
+from tests.ringrift_cluster.cli.commands.projects.test_requirements import STAGES, adopt, voter, write_manifest
 from tests.support.messages import mentions
 from tests.support.state_machine import change_setting
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from ringrift_cluster.cli.commands.workload.requirement_output import format_needs
+from ringrift_cluster.cli.commands.projects.requirement_output import format_needs
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text

@@ -70,7 +70,7 @@ def voter(tmp_path, server, monkeypatch):
     server[0].replica = voter
     monkeypatch.setattr(trial_gpus, "scan_local_gpus", list)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    monkeypatch.setattr("ringrift_cluster.cli.commands.workload.adoption_output.FIRST_JOB_TIMEOUT_S", 0)
+    monkeypatch.setattr("ringrift_cluster.cli.commands.projects.registration_output.FIRST_JOB_TIMEOUT_S", 0)
     return voter
 
 

@@ -13,7 +13,7 @@ from executors.storage import directory_archive
 from executors.storage.durable_files import sha256_of
 from executors.storage.file_copies import remove_tree
 from executors.storage.tar_extraction import TreeArchiveError
-from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
+from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.render.output import print_text
