@@ -114,7 +114,7 @@ class ProjectStage(Struct, frozen=True):
     trial_gpus: tuple[str, ...] = ()
     #: The built-in template that the stage runs, or empty if it has its own command.
     builtin_template: str = ""
-    #: If false, adoption chooses the template's `stop_target`. See `stop_targets`.
+    #: If false, `projects add` chooses the template's `stop_target`. See `stop_targets`.
     declares_stop_target: bool = False
 
 

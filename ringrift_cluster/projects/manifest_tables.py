@@ -58,7 +58,7 @@ class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StageTomlOptions(Struct, frozen=True):
-    """The keys of a stage's table that are read on adoption. The other keys are those of a job template."""
+    """The keys of a stage's table that `projects add` reads. The other keys are those of a job template."""
 
     #: The stage's command: a command line, which is split into arguments at unquoted spaces, or a list of arguments.
     #: Placeholders such as `{out}` are replaced for each job. A stage sets either `run` or `template`.
@@ -101,7 +101,7 @@ class ProjectFile(Struct, frozen=True):
     build: BuildCommands = BuildCommands()
 
 
-#: The job template fields that a stage's table passes on unchanged. Adoption sets `argv`, `tree` and `project`.
+#: The job template fields that a stage's table passes on unchanged. `projects add` sets `argv`, `tree` and `project`.
 TEMPLATE_KEYS = tuple(
     name
     for name in Template.__struct_fields__

@@ -1,7 +1,7 @@
 """Converts the `run` keys of `ringrift.toml` into the commands that nodes run.
 
-The conversion happens on adoption and yields an ordinary argument list or `/bin/sh` command. Nodes of every release
-therefore run it in the same way, and projects that are already adopted are not affected.
+`projects add` performs the conversion, which yields an ordinary argument list or `/bin/sh` command. Nodes of every
+release therefore run it in the same way, and projects that are already registered are not affected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The options and messages about a test's conditions, which the test commands and the workload commands share."""
+"""The options and messages about a test's conditions, which the test commands and the project commands share."""
 
 from __future__ import annotations
 

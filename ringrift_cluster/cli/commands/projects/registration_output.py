@@ -21,7 +21,7 @@ from ringrift_cluster.protocol.overview import ConfigState
 FIRST_JOB_TIMEOUT_S, POLL_INTERVAL_S = 60.0, 0.5
 
 
-class AdoptionResult(msgspec.Struct, frozen=True):
+class RegistrationResult(msgspec.Struct, frozen=True):
     """The result of `projects add`: the trial results and the settings that were, or would be, written."""
 
     checkout: str
@@ -48,7 +48,7 @@ class AdoptionResult(msgspec.Struct, frozen=True):
     warnings: list[str] = []
 
 
-def format_adoption_result(value: AdoptionResult) -> Iterable[Printable]:
+def format_registration_result(value: RegistrationResult) -> Iterable[Printable]:
     failed_stages = [stage for stage in value.stages if stage.problem]
     for stage in failed_stages:
         yield f"{stage.stage} failed with the template {stage.template}:"
@@ -81,14 +81,14 @@ def format_adoption_result(value: AdoptionResult) -> Iterable[Printable]:
     yield from _format_requirements(value)
 
 
-def format_next_steps(value: AdoptionResult, config: str, dashboard_url: str) -> Iterable[Printable]:
+def format_next_steps(value: RegistrationResult, config: str, dashboard_url: str) -> Iterable[Printable]:
     """Yield the dashboard's address and a command that shows something from the first second."""
     command = f"tests start {config} PLAYER PLAYER" if value.evaluation_only else "status"
     yield ""
     yield Fields({"Dashboard": dashboard_url, "Next": f"`ringrift-node {command}`"})
 
 
-def _format_requirements(value: AdoptionResult) -> Iterable[Printable]:
+def _format_requirements(value: RegistrationResult) -> Iterable[Printable]:
     """Yield a table of the stages' requirements, then the warnings. A row names its config only if configs differ."""
     rows = dict.fromkeys((entry.stage, format_needs(entry.needs, entry.stage)) for entry in value.requirements)
     if len(rows) > len({stage for stage, _ in rows}):

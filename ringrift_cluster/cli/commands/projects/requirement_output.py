@@ -104,7 +104,7 @@ def describe_gpu_use(project: Project, requirements: Sequence[StageRequirements]
         )
         yield (
             f"GPU requirements removed from {', '.join(amounts)}; to run these stages on GPUs, use "
-            f"`{_format_adopt_command(project.checkout)} --gpus`"
+            f"`{_format_add_command(project.checkout)} --gpus`"
         )
     elif project.gpus and not any(entry.needs.gpus or entry.declared.gpus for entry in requirements):
         unused = "the cluster's GPUs stay unused" if has_gpus else "no stage requests a GPU"
@@ -144,7 +144,7 @@ def describe_lost_requirements(checkout: Path, requirements: Iterable[StageRequi
     return [
         (
             f"the requirements that {FILE} declares for {list_stage_names(stages)} are not in effect; to apply them, "
-            f"run `{_format_adopt_command(checkout)} --gpus`"
+            f"run `{_format_add_command(checkout)} --gpus`"
         )
     ]
 
@@ -166,5 +166,5 @@ def describe_requirements_lost_by_item(
     return f"--needs replaces all inherited requirements, so the item does not get {', '.join(lost)}" if lost else ""
 
 
-def _format_adopt_command(checkout: Path) -> str:
+def _format_add_command(checkout: Path) -> str:
     return f"ringrift-node projects add {shlex.quote(str(checkout))}"

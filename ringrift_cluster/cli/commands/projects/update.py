@@ -61,7 +61,7 @@ def upload_project_code(
                 if trial is False:
                     raise BadProject("a game module is always checked before it is uploaded; omit --no-try")
                 version, is_new, notes = update_game_project(client, current_settings, game)
-                call.emit(WorkloadUpdateResult(game.name, version, is_new, notes), _format_update_result)
+                call.emit(ProjectUpdateResult(game.name, version, is_new, notes), _format_update_result)
                 return
             checkout = find_registered_spelling(current_settings, checkout)
             projects = setting_changes.read_distributed_projects(current_settings)
@@ -113,7 +113,7 @@ def upload_project_code(
                 if (local_project.checkout / project.FILE).is_file():
                     stages = setting_changes.read_project_requirements(current_settings, name)
                     notes += describe_lost_requirements(local_project.checkout, stages)
-                call.emit(WorkloadUpdateResult(name, packed.version, is_new, notes), _format_update_result)
+                call.emit(ProjectUpdateResult(name, packed.version, is_new, notes), _format_update_result)
                 return
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
@@ -144,7 +144,7 @@ def _build_with_first_champion(client: Client, built_project: Project, configs: 
             return
 
 
-class WorkloadUpdateResult(msgspec.Struct, frozen=True):
+class ProjectUpdateResult(msgspec.Struct, frozen=True):
     """The result of `projects update`: the code version that new jobs use."""
 
     project: str
@@ -154,7 +154,7 @@ class WorkloadUpdateResult(msgspec.Struct, frozen=True):
     notes: list[str]
 
 
-def _format_update_result(value: WorkloadUpdateResult) -> Iterable[Printable]:
+def _format_update_result(value: ProjectUpdateResult) -> Iterable[Printable]:
     if not value.new:
         yield "nothing has changed since the last version; the cluster has a copy of its code"
     yield from value.notes
