@@ -34,7 +34,7 @@ from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
-from ringrift_cluster.monitoring.alarms import AlertSummaryCache
+from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import RatingCache

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.selfplay_limits import (
     compute_mean_games_per_job,
     compute_selfplay_job_limit,
@@ -19,7 +20,6 @@ from ringrift_cluster.scheduler.selfplay_limits import (
 )
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus

@@ -28,8 +28,8 @@ from ringrift_cluster.autoscaler.reconcile import (
     build_scaling_plan,
 )
 from ringrift_cluster.autoscaler.state_writer import ScalingStateWriter
+from ringrift_cluster.monitoring.alerts.rented_machines import describe_unsuitable_machine_types
 from ringrift_cluster.supervise import TaskReport
-from statemachine.alarms.rented_machines import describe_unsuitable_machine_types
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Rentals

@@ -10,14 +10,14 @@ from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.calibration import compute_seat_calibration
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.diagnostics.error_lines import summarize_item_error
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.protocol.overview import ConfigState, GatingProgress, StageProgress
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
+from ringrift_cluster.scheduler.selfplay_failures import MAX_SCANNED_FAILURES, find_selfplay_failures
 from statemachine import queries
-from statemachine.alarms.error_lines import summarize_item_error
-from statemachine.alarms.failing import MAX_SCANNED_FAILURES, find_selfplay_failures
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation import sprt
 from statemachine.evaluation.elo import describe_if_target_elo_reached

@@ -24,10 +24,10 @@ from ringrift_cluster.diagnostics import bad_games
 from ringrift_cluster.diagnostics.config_advice import describe_config_change
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.scheduler.match_budget import may_start_gating_match
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.selfplay_limits import count_games_waiting_for_training
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.samples import build_sample

@@ -11,12 +11,12 @@ from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
 from ringrift_cluster.diagnostics import activity
+from ringrift_cluster.diagnostics.error_lines import find_last_job, summarize_error
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageProgress, StageState
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from statemachine import queries
-from statemachine.alarms.error_lines import find_last_job, summarize_error
 from statemachine.jobs.retries import BLAMELESS
 from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import is_pipeline_item

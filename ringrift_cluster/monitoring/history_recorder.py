@@ -10,7 +10,8 @@ from functools import partial
 import psutil
 
 from executors.storage.disk_errors import DiskError
-from ringrift_cluster.monitoring import trends
+from ringrift_cluster.monitoring.alerts import trends
+from ringrift_cluster.monitoring.alerts.rating_declines import build_decline_alerts, find_rating_decline
 from ringrift_cluster.monitoring.champion_history import (
     Periods,
     rate_champions,
@@ -26,7 +27,6 @@ from ringrift_cluster.monitoring.history_metrics import (
     read_cumulative_game_counts,
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
-from ringrift_cluster.monitoring.rating_declines import build_decline_alerts, find_rating_decline
 from ringrift_cluster.monitoring.rating_revision import Moment, revise_rating_samples
 from ringrift_cluster.monitoring.ratings import RatingCache
 from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results

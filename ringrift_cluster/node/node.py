@@ -33,7 +33,7 @@ from ringrift_cluster.connections.cross_site import build_accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.fleet.inventory import format_voter_entries
-from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
+from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning, rejoin
 from ringrift_cluster.node.divergence_check import StateDivergenceDetector
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner

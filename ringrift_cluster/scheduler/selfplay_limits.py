@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from statistics import mean
 
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine import generated_ids
 from statemachine.accounting.job_sizes import count_regular_job_games, estimate_selfplay_duration
 from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch

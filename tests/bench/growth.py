@@ -27,9 +27,9 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.matches import RecordMatch
 from statemachine.replica import ReadResult
 from statemachine.state import State

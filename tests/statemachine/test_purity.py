@@ -22,7 +22,6 @@ ROOT = Path(statemachine.__file__).parent
 MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.py")
 #: These modules may use floats, because ratings, test statistics, window sizes and reader wait times are never stored.
 FLOAT_MODULES = {
-    "deviations.py",
     "elo.py",
     "ladder.py",
     "pair_results.py",

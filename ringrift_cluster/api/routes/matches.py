@@ -11,9 +11,9 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Cu
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.monitoring.alerts import deviations
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding
-from statemachine.alarms import deviations
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.matches import Match

@@ -29,10 +29,10 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.monitoring.alerts.learning import latest_training_metrics
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
-from statemachine.alarms.learning import latest_training_metrics
 from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results
 from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Ranking

@@ -35,8 +35,8 @@ from ringrift_cluster.scheduler.fair_share import (
 )
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, compute_selfplay_job_targets_by_node
 from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.accounting import speeds
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State

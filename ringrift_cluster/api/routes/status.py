@@ -11,7 +11,8 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
-from ringrift_cluster.monitoring.alarms import AlertSummary
+from ringrift_cluster.monitoring.alerts import orphans
+from ringrift_cluster.monitoring.alerts.summary import AlertSummary
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem
 from ringrift_cluster.protocol.status import (
@@ -33,7 +34,6 @@ from ringrift_cluster.protocol.status import (
     SyncHealth,
 )
 from statemachine import queries
-from statemachine.alarms import orphans
 from statemachine.errors import Code
 from statemachine.feature_levels import ORPHAN_REGISTRATION
 from statemachine.queries import ClusterOverview

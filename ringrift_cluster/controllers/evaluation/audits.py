@@ -1,7 +1,7 @@
 """Reruns a sample of evaluation jobs on other nodes to detect machines that compute incorrect results.
 
 An audit uses the same seed, inputs, template and code version as the original job. Its games do not count towards any
-rating or decision; `statemachine.alarms.deviations` compares the two results.
+rating or decision; `ringrift_cluster.monitoring.alerts.deviations` compares the two results.
 """
 
 from __future__ import annotations

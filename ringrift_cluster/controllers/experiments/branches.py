@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from ringrift_cluster.scheduler.selfplay_failures import MIN_CONSECUTIVE_FAILURES
 from statemachine.accounting import spending
-from statemachine.alarms.failing import MIN_CONSECUTIVE_FAILURES
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.schema.branches import Branch, BranchStatus

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine import queries
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.gate_role import has_played_gating_games, is_selfplay_limited_to_champion
 from statemachine.models.training_line import list_models_after

@@ -34,8 +34,8 @@ from ringrift_cluster.controllers.work_items import (
     is_available,
 )
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.selfplay_failures import next_retry_ms
 from statemachine import queries
-from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.origins import Purpose

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
-from ringrift_cluster.monitoring.alert_kinds import ALERT_KINDS
+from ringrift_cluster.monitoring.alerts.kinds import ALERT_KINDS
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from statemachine.settings.cluster import Timing
 from tests.docs.reference import DIRECTORY, PAGES, render

@@ -15,9 +15,9 @@ from ringrift_cluster.autoscaler.instances import ProviderInstance, explain_why_
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_mean_elo_of_runs
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.late_work import find_late_work_alerts
-from ringrift_cluster.monitoring.rating_declines import RatingDecline, build_decline_alerts
+from ringrift_cluster.monitoring.alerts import trends
+from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.rating_declines import RatingDecline, build_decline_alerts
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats
@@ -30,8 +30,8 @@ from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Site
 from tests.ringrift_cluster.controllers.experiments.test_branch_results import branch, family, read
 from tests.ringrift_cluster.controllers.experiments.test_population_rules import INVALID_RANGES
 from tests.ringrift_cluster.diagnostics.test_why import placed
+from tests.ringrift_cluster.monitoring.alerts.test_late_work import LATE_MS, late
 from tests.ringrift_cluster.monitoring.test_history import falling
-from tests.ringrift_cluster.monitoring.test_late_work import LATE_MS, late
 from tests.support.state_machine import (
     add_claimable_work,
     add_work,

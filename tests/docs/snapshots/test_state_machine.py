@@ -6,8 +6,8 @@ import io
 
 import pytest
 
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import snapshot_format
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, ReleaseHolder
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel

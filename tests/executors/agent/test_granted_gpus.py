@@ -10,7 +10,7 @@ from msgspec import structs
 
 from executors.machine.gpu import idle
 from executors.machine.gpu.grant import GpuAllowlist
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, build_python_template, run_agent_node, run_async_test
 from tests.executors.nvml import Driver

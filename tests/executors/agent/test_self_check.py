@@ -19,7 +19,7 @@ from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_tes
 from executors.drivers.local import LocalDriver
 from executors.process import control as process_control
 from executors.process import shim
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_agent_node

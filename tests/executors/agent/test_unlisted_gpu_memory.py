@@ -18,7 +18,7 @@ from executors.agent.runner import job_runner
 from executors.machine.gpu import memory_use
 from executors.machine.gpu.memory_tracker import LEAK_FAULT_S, SETTLE_S
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
-from statemachine.alarms.gpu_faults import gpu_fault_alarms
+from ringrift_cluster.monitoring.alerts.gpu_faults import gpu_fault_alarms
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Limits

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.alarms.current import active_alarms
 from statemachine.commands import Command, encode_command
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands.peers import LeavePeer
 from statemachine.feature_levels import BLOCKED_PILOTS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.autoscaler.test_pilots import POLL_MS, PilotSite

@@ -18,8 +18,8 @@ from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from ringrift_cluster.supervise import TaskReport
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.monitoring import trends
+from ringrift_cluster.monitoring.alerts import trends
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, compute_mean_per_interval

@@ -9,12 +9,12 @@ import httpx
 import pytest
 
 from executors.types import StorageStatus
-from ringrift_cluster.monitoring.alarm_webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
+from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
 from ringrift_cluster.node.credentials import NodeAuth
 from ringrift_cluster.node.node import Node
 from ringrift_cluster.node.problem_reports import NodeProblemReporter
 from ringrift_cluster.security.tls import NodeTlsContexts
-from tests.ringrift_cluster.monitoring.test_alarm_webhook import Webhook
+from tests.ringrift_cluster.monitoring.alerts.test_webhook import Webhook
 from tests.ringrift_cluster.node.test_node import one  # noqa: F401 - a fixture
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import DrainPeer

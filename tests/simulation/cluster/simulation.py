@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.query_results import Alarm
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import PeerStatus

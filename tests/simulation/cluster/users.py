@@ -6,8 +6,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ringrift_cluster.monitoring.alerts.failed_work import failed_work_alarms
 from statemachine import queries
-from statemachine.alarms.failed_work import failed_work_alarms
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.experiments.branch_results import JointEloRatings
+from ringrift_cluster.monitoring.alerts.rating_declines import RatingDecline, find_rating_decline
 from ringrift_cluster.monitoring.champion_history import read_results_and_periods
-from ringrift_cluster.monitoring.rating_declines import RatingDecline, find_rating_decline
 from ringrift_cluster.scheduler.curriculum import MAX_MODELS, estimate_learning_progress
 from statemachine.evaluation.elo import describe_if_target_elo_reached, get_config_match_results
 from statemachine.models.registry import participant_model_digest

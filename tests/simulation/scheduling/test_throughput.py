@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.demand import SelfplayDemand
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit
 from statemachine.commands.origins import Purpose

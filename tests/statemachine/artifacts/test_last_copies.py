@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
@@ -176,7 +176,7 @@ def test_a_single_node_cannot_have_more_copies():
 def test_the_alert_counts_all_last_copies_although_it_reads_only_some(monkeypatch):
     cluster = holding(*(RegisterArtifact(digest_of(str(n)), 1, "games", CONFIG, "w") for n in range(49)), DRAIN)
     complete_alert = alert(cluster, "last_copies")
-    monkeypatch.setattr("statemachine.alarms.copies.MAX_READ_FILES", 10)
+    monkeypatch.setattr("ringrift_cluster.monitoring.alerts.copies.MAX_READ_FILES", 10)
     sampled_alert = alert(cluster, "last_copies")
     assert sampled_alert.headline == complete_alert.headline
     assert all(text in sampled_alert.sentence for text in ("50", X[:12]))

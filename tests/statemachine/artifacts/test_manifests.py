@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.artifacts.registry import build_manifest_entry, list_holder_manifests
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.models import PromoteModel

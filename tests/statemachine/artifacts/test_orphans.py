@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.orphans import RegisterOrphan, ReportOrphans

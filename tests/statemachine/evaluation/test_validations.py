@@ -1,6 +1,6 @@
 """Baseline checks of new models: which checks were played, and what a failure means."""
 
-from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
+from ringrift_cluster.scheduler.selfplay_failures import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name

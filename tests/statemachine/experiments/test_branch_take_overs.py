@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from executors.agent.interactive import stage_programs
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.errors import Code

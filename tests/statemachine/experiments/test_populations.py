@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.scheduler.selfplay_failures import MIN_CONSECUTIVE_FAILURES, find_selfplay_failures
 from statemachine import queries
 from statemachine.accounting import spending
-from statemachine.alarms.failing import MIN_CONSECUTIVE_FAILURES, find_selfplay_failures
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.populations import ROUNDS, EndRound, Round, StartPopulation

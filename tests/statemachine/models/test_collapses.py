@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands import AttributedCommand
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet

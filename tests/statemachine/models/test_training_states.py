@@ -9,7 +9,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.models import PromoteModel, ReproduceModel, RollbackModel

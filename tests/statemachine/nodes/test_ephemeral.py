@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import astuple, replace
 
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import settings as st
-from statemachine.alarms.current import active_alarms
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability
 from statemachine.cluster.tokens import NODE_EXPIRED

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RetryWork, RunCommand
 from statemachine.errors import Code

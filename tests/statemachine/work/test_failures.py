@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms.current import active_alarms
-from statemachine.alarms.error_lines import MAX_ERROR_CHARS, summarize_error
-from statemachine.alarms.failed_work import MAX_LISTED_STAGES
+from ringrift_cluster.diagnostics.error_lines import MAX_ERROR_CHARS, summarize_error
+from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.failed_work import MAX_LISTED_STAGES
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
 from statemachine.commands.models import PromoteModel

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from executors.process import memory_samples, oom_kills, shim
-from statemachine.alarms.failed_work import KIND
+from ringrift_cluster.monitoring.alerts.failed_work import KIND
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import Timing

@@ -38,8 +38,8 @@ from ringrift_cluster.cli.render.styles import mark_verbatim, style_state
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
+from ringrift_cluster.monitoring.alerts.rented_machines import describe_unsuitable_machine_types
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
-from statemachine.alarms.rented_machines import describe_unsuitable_machine_types
 from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY, TERMINATION_CONSENT
 from statemachine.nodes.rentals import (
     STEM,

@@ -32,10 +32,10 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.output import emit_bytes, emit_json, print_text
+from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.projects.code_versions import build_excluded_file_hint
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.protocol.reruns import RerunSpec
-from statemachine.alarms.error_lines import summarize_error
 
 
 class RerunResult(msgspec.Struct, frozen=True):

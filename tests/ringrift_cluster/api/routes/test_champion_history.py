@@ -13,7 +13,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.commands.history import ROLLBACK_MARK, _format_series_figures, _render_trend
 from ringrift_cluster.cli.render.champions import format_period, format_rollbacks
-from ringrift_cluster.monitoring import trends
+from ringrift_cluster.monitoring.alerts import trends
 from ringrift_cluster.monitoring.champion_history import compute_elo_change, sample_period_positions
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.history import History, SeriesSummary

@@ -258,7 +258,7 @@ async def test_pages_that_are_polled_scan_no_table(
     path: str, client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The one exception: the alert about under-replicated models intersects sets of model digests, without reading rows.
-    monkeypatch.setattr("statemachine.alarms.copies._collect_stored_models", lambda *_: set())
+    monkeypatch.setattr("ringrift_cluster.monitoring.alerts.copies._collect_stored_models", lambda *_: set())
     state = replica.machine.state
     for name in ("work", "jobs", "peers", "artifacts", "models", "matches", "gauntlets", "events", "requests"):
         setattr(state, name, Unscannable(getattr(state, name)))

@@ -16,7 +16,7 @@ from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import EXIT_REFUSED
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
-from statemachine.alarms.deviations import compare_repeated_evaluations
+from ringrift_cluster.monitoring.alerts.deviations import compare_repeated_evaluations
 from statemachine.commands.matches import RecordMatch
 from statemachine.feature_levels import MATCH_AUDITS, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from tests.support.state_machine import (

@@ -8,7 +8,7 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.artifacts.needs import models_in_running_match_plans
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch, TakeOverBranch

@@ -12,7 +12,7 @@ from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.manager import POLICIES, ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation import elo

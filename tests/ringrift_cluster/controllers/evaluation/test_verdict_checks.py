@@ -14,9 +14,9 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.evaluation.verdict_checks import CONFIRMATION_TIMEOUT_MS
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting

@@ -11,9 +11,9 @@ from ringrift_cluster.controllers.evaluation.pairings import get_evaluation_sett
 from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine import queries
 from statemachine.accounting import spending
-from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import CancelWork

@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from statemachine import queries
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, PauseConfig, ResumeConfig
 from statemachine.settings import Timing

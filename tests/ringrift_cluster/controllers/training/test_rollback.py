@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.gauntlets import StartGauntlet

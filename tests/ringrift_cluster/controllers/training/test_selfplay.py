@@ -10,7 +10,7 @@ from msgspec import structs
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.training.selfplay import divide_items_among_configs_by_share, queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.alarms.failing import MIN_BACKOFF_MS
+from ringrift_cluster.scheduler.selfplay_failures import MIN_BACKOFF_MS
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel

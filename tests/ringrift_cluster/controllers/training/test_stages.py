@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.controllers.training.train import queue_training
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.artifacts.training_needs import find_model_to_continue_training
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches

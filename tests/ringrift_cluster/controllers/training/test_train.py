@@ -9,7 +9,7 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet

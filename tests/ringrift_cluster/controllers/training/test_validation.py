@@ -13,8 +13,8 @@ from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import queries
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.alarms.failed_work import failed_work_alarms
+from ringrift_cluster.monitoring.alerts.failed_work import failed_work_alarms
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.schema.jobs import Job

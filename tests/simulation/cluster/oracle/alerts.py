@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.failed_work import failed_work_alarms
+from ringrift_cluster.monitoring.alerts.failed_work import failed_work_alarms
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import DismissFailures

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from statemachine.alarms.failing import MAX_BACKOFF_MS
+from ringrift_cluster.scheduler.selfplay_failures import MAX_BACKOFF_MS
 from statemachine.commands import Command
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.gauntlets import ConcludeGauntlet

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.jobs import FailJob

@@ -5,17 +5,13 @@ Every failure wastes a process start on some machine, so the pipeline retries wi
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import islice, takewhile
 
 from msgspec import Struct
-from msgspec.structs import replace
 
-from statemachine.alarms.error_lines import summarize_item_error
-from statemachine.alarms.failed_work import format_next_commands
 from statemachine.commands.origins import Purpose
 from statemachine.origins import has_purpose
-from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from statemachine.state import State
 
@@ -88,22 +84,3 @@ def _last_success_or_settings_change_ms(state: State, key: str) -> int:
     if branch := state.branches.get(key):
         change_times_ms.append(branch.started_at_ms)
     return max(change_times_ms)
-
-
-def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
-    """Report configs whose self-play keeps failing, in O(configs). Failing branches are stopped, not reported."""
-    enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
-    throttled = [(key, failing) for key in enabled if (failing := find_selfplay_failures(state, key))]
-    # A dismissal lasts until the pipeline's next attempt fails, which `MAX_BACKOFF_MS` bounds.
-    failing_configs = [(key, failing) for key, failing in throttled if not state.work[failing.work].cleared]
-    if failing_configs:
-        key, first = failing_configs[0]
-        text = (
-            f"self-play keeps failing for {len(failing_configs)} "
-            f"{'config' if len(failing_configs) == 1 else 'configs'}; "
-            f"{key}: {first.describe_throttling(state.now_ms)}"
-        )
-        item = state.work[first.work]
-        details = f"; {summarize_item_error(state, item)}; {format_next_commands(item)}"
-        alarm = Alarm.of("failing_selfplay", len(failing_configs), text, details, work_type="selfplay")
-        yield replace(alarm, config=key, work=item.work)

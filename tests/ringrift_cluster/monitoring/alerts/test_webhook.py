@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.monitoring.alarm_webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
+from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from tests.ringrift_cluster.api.conftest import orders, services  # noqa: F401 - fixtures

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine import settings as st
-from statemachine.alarms.learning import (
+from ringrift_cluster.monitoring.alerts.learning import (
     FLAT_IN_A_ROW,
     IDLE_ALARMS,
     IDLE_FACTOR,
@@ -14,6 +13,7 @@ from statemachine.alarms.learning import (
     latest_training_metrics,
     poor_training_progress_alarms,
 )
+from statemachine import settings as st
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel

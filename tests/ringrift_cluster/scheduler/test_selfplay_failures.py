@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.current import active_alarms
-from statemachine.alarms.failing import MAX_BACKOFF_MS, MIN_BACKOFF_MS, MIN_CONSECUTIVE_FAILURES, find_selfplay_failures
+from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.scheduler.selfplay_failures import (
+    MAX_BACKOFF_MS,
+    MIN_BACKOFF_MS,
+    MIN_CONSECUTIVE_FAILURES,
+    find_selfplay_failures,
+)
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.support.messages import integers_in, mentions

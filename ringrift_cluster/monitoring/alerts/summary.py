@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.failed_starts import find_failed_start_alarms
+from ringrift_cluster.monitoring.alerts import current, idle_gpus
+from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alarms
+from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.game_defects import find_game_defect_alarms
-from ringrift_cluster.monitoring.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
-from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
 

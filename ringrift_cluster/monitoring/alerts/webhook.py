@@ -16,8 +16,8 @@ from dataclasses import dataclass
 import httpx
 
 from executors.backoff import Backoff
-from ringrift_cluster.monitoring.alarms import collect_active_alarms
-from statemachine.alarms import failed_work
+from ringrift_cluster.monitoring.alerts import failed_work
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from statemachine.alarms import (
+from ringrift_cluster.diagnostics.error_lines import summarize_error
+from ringrift_cluster.monitoring.alerts import (
     copies,
     deviations,
     failed_work,
-    failing,
+    failing_selfplay,
     learning,
     node_problems,
     orphans,
@@ -17,8 +18,7 @@ from statemachine.alarms import (
     training_states,
     verdicts,
 )
-from statemachine.alarms.error_lines import summarize_error
-from statemachine.alarms.gpu_faults import gpu_fault_alarms
+from ringrift_cluster.monitoring.alerts.gpu_faults import gpu_fault_alarms
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.names import format_model_name
@@ -58,7 +58,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     alerts += orphans.orphaned_file_alarms(state)
     alerts += _failed_gating_alarms(state)
     alerts += _rollback_alarms(state)
-    alerts += failing.failing_selfplay_alarms(state)
+    alerts += failing_selfplay.failing_selfplay_alarms(state)
     alerts += learning.poor_training_progress_alarms(state)
     alerts += deviations.anomalous_match_result_alarms(state)
     alerts += verdicts.doubtful_verdict_alarms(state)

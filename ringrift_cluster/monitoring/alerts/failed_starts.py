@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from operator import attrgetter
 
-from statemachine.alarms.current import MAX_EXPLAINED
+from ringrift_cluster.monitoring.alerts.current import MAX_EXPLAINED
 from statemachine.jobs import start_failures
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PeerStatus, StartFailures

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands import Command
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts

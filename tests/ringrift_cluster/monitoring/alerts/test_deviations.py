@@ -7,9 +7,13 @@ import random
 
 import pytest
 
-from statemachine.alarms import deviations
-from statemachine.alarms.current import active_alarms
-from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, list_recent_match_results_by_node
+from ringrift_cluster.monitoring.alerts import deviations
+from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.deviations import (
+    chi_square_tail,
+    homogeneity_p_value,
+    list_recent_match_results_by_node,
+)
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
 from statemachine.state import State

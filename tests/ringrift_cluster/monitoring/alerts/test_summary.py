@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring import alarms as present
-from ringrift_cluster.monitoring.alarms import AlertSummaryCache
+from ringrift_cluster.monitoring.alerts import summary as present
+from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
 from statemachine.query_results import Alarm
 from statemachine.state import State

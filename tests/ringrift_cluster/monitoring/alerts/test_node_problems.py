@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands.peers import LeavePeer, ReportNodeProblems
 from statemachine.errors import Code
 from statemachine.schema.peers import PeerStatus

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms import verdicts
-from statemachine.alarms.current import active_alarms
+from ringrift_cluster.monitoring.alerts import verdicts
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel

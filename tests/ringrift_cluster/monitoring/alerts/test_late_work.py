@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.diagnostics.why import MAX_ITEMS
-from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.late_work import STARVED_FACTOR, find_late_work_alerts
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from ringrift_cluster.monitoring.alerts.current import active_alarms
 from statemachine import settings as st
-from statemachine.alarms.current import active_alarms
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent

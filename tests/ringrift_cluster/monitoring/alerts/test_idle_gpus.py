@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.idle_gpus import idle_gpu_alarms
+from ringrift_cluster.monitoring.alerts.idle_gpus import idle_gpu_alarms
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.feature_levels import IDLE_GPU_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Needs

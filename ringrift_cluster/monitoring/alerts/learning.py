@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
+from ringrift_cluster.diagnostics.error_lines import summarize_error
 from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.alarms.error_lines import summarize_error
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.models.rejections import was_skipped

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from statemachine.alarms.error_lines import summarize_item_error
+from ringrift_cluster.diagnostics.error_lines import summarize_item_error
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.origins import has_purpose
