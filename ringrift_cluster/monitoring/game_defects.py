@@ -16,7 +16,7 @@ def list_game_defects(config: GameConfig) -> list[str]:
     return [f"{rules} is not played correctly: {defect}" for rules in games if (defect := find_defect(rules))]
 
 
-def find_game_defect_alarms(state: State) -> Iterator[Alarm]:
+def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
     """Report the configs that are training a defective game. A branch is covered by its parent."""
     defects = {
         key: sentences[0]

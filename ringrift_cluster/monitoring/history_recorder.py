@@ -42,10 +42,10 @@ READY_POLL_INTERVAL_S = 0.5
 
 
 class HistoryRecorder:
-    """Records the metric history. `alarms` holds the alerts from the most recent trend check."""
+    """Records the metric history. `alerts` holds the alerts from the most recent trend check."""
 
     def __init__(self, replica: Replica, ratings: RatingCache, store: HistoryStore, wall_ms: Callable[[], int]) -> None:
-        self.alarms: tuple[Alarm, ...] = ()
+        self.alerts: tuple[Alarm, ...] = ()
         self._replica = replica
         self._ratings = ratings
         self._wall_ms = wall_ms
@@ -81,7 +81,7 @@ class HistoryRecorder:
             if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
                 self._last_trend_check_min = minute
                 trend_alerts = await asyncio.to_thread(self._compute_trend_alerts, minute, values)
-                self.alarms = trend_alerts + await self._compute_decline_alerts()
+                self.alerts = trend_alerts + await self._compute_decline_alerts()
         except (ReplicaError, DiskError) as error:
             log.warning("event=history_not_written reason=%s", error)
 

@@ -206,7 +206,7 @@ class MetricsHistoryComponent(SupervisedTask):
         services.history = HistoryStore(path)
         recorder = HistoryRecorder(services.replica, services.ratings, services.history, services.wall_ms)
         super().__init__("history", recorder.run)
-        services.trends = lambda: recorder.alarms
+        services.trends = lambda: recorder.alerts
 
 
 class AgentComponent(SupervisedTask):

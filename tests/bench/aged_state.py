@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
@@ -76,7 +76,7 @@ def main() -> None:
     for name, controller in {
         **controllers,
         "target_elo": collect_rating_inputs,
-        "alerts": collect_active_alarms,
+        "alerts": collect_active_alerts,
     }.items():
         times = pass_times_ms(machine, controller)
         print(f"| {name} | {statistics.median(times):.1f} | {max(times):.1f} |")

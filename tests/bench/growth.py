@@ -27,7 +27,7 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.matches import RecordMatch
@@ -158,7 +158,7 @@ async def costs(size: ClusterSize, only: str) -> dict[str, Cost]:
 
 def _policies() -> Iterator[tuple[str, Callable[[State], object]]]:
     yield from ((f"policy {name}", policy) for name, (policy, _) in POLICIES.items())
-    yield "alarms", active_alarms
+    yield "alarms", find_state_alerts
     yield "figures of a minute", collect_state_metrics
 
 

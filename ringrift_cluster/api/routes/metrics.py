@@ -78,7 +78,7 @@ def build_labelled_gauge(name: str, help_text: str, label: str, values: Mapping[
     return family
 
 
-def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]) -> Iterator[Metric]:
+def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]) -> Iterator[Metric]:
     """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
     work = overview.work_by_status
     jobs = overview.live_jobs_by_type
@@ -86,19 +86,19 @@ def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]
     yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
     yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
     yield build_labelled_gauge("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
-    not_ready_count = sum(alarm.count for alarm in alarms if alarm.kind == "not_ready")
+    not_ready_count = sum(alert.count for alert in alerts if alert.kind == "not_ready")
     yield gauge(
         "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
     )
-    alarm_counts = {alarm.kind: alarm.count for alarm in alarms}
+    alert_counts = {alert.kind: alert.count for alert in alerts}
     yield gauge(
-        "nodes_deviating", "Nodes whose match results are statistical outliers", alarm_counts.get("deviating_nodes", 0)
+        "nodes_deviating", "Nodes whose match results are statistical outliers", alert_counts.get("deviating_nodes", 0)
     )
-    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alarm_counts.get("idle_gpus", 0))
+    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alert_counts.get("idle_gpus", 0))
     yield gauge(
-        "audits_differing", "Evaluations that another node could not reproduce", alarm_counts.get("differing_audits", 0)
+        "audits_differing", "Evaluations that another node could not reproduce", alert_counts.get("differing_audits", 0)
     )
-    open_failures = sum(alarm.count for alarm in alarms if alarm.kind == "dead_letters")
+    open_failures = sum(alert.count for alert in alerts if alert.kind == "dead_letters")
     yield gauge("work_failures_open", "Failed work items that raise the alert dead_letters", open_failures)
     yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
     yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
@@ -111,7 +111,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]
             by_type.add_metric([work_type, status], count)
     yield by_type
     waited = dict.fromkeys(overview.work_by_type, 0.0)
-    waited |= {alarm.work_type: alarm.waited_ms / 1000 for alarm in alarms if alarm.kind == "stalled"}
+    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in alerts if alert.kind == "stalled"}
     yield build_labelled_gauge(
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
@@ -142,7 +142,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]
 
 
 def collect_loss_and_plateau_metrics(
-    training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]
+    training_metrics: Mapping[str, Mapping[str, str]], alerts: Collection[Alarm]
 ) -> Iterator[Metric]:
     """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
     losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
@@ -152,7 +152,7 @@ def collect_loss_and_plateau_metrics(
                 with suppress(ValueError):
                     losses.add_metric([config, name.removesuffix("_loss")], numbers.parse_finite_number(text))
     yield losses
-    stalled_configs = sum(alarm.count for alarm in alarms if alarm.kind == "not_learning")
+    stalled_configs = sum(alert.count for alert in alerts if alert.kind == "not_learning")
     yield gauge(
         "configs_not_learning",
         "Configs that are not improving; see `alarms` in /status for the reasons",
@@ -352,20 +352,20 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         training_metrics = {name: latest_training_metrics(state, name) for name in overview.champions}
         return (
             overview,
-            call.services.alert_summary.get_summary(state).alarms,
+            call.services.alert_summary.get_summary(state).alerts,
             [get_config_match_results(state, name) for name in rated_configs],
             training_metrics,
         )
 
     try:
         async with asyncio.timeout(STATE_READ_TIMEOUT_S):
-            overview, alarms, tables, training_metrics = await read_state(call, read_metric_sources, View())
+            overview, alerts, tables, training_metrics = await read_state(call, read_metric_sources, View())
     except (ReplicaError, TimeoutError):
         return ()
     ratings = {table.config: await call.services.ratings.get_rankings(table) for table in tables}
     return (
-        *collect_cluster_metrics(overview, alarms),
-        *collect_loss_and_plateau_metrics(training_metrics, alarms),
+        *collect_cluster_metrics(overview, alerts),
+        *collect_loss_and_plateau_metrics(training_metrics, alerts),
         *collect_rating_metrics(ratings),
     )
 

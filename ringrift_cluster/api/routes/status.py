@@ -167,7 +167,7 @@ def build_cluster_status_response(
     services: Services,
     overview: ClusterOverview,
     stalled: Why | None,
-    alarms: tuple[Alarm, ...],
+    alerts: tuple[Alarm, ...],
     index: int,
     *,
     with_loops: bool = True,
@@ -182,7 +182,7 @@ def build_cluster_status_response(
     storage = services.files.storage()
     if storage is not None and storage.orphans and not overview.cluster.supports(ORPHAN_REGISTRATION):
         # The cluster state has no orphan counts, so a node can report only its own orphans.
-        alarms = (*alarms, orphans.build_orphan_alarm(storage.orphans))
+        alerts = (*alerts, orphans.build_orphan_alert(storage.orphans))
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
     return build_struct_from_attributes(
         Status,
@@ -218,7 +218,7 @@ def build_cluster_status_response(
         lag=max(status.commit - status.applied, 0),
         complaints=services.process.collect_warnings(),
         stalled=stalled,
-        alarms=alarms,
+        alarms=alerts,
         branches={
             row.branch: BranchOf(row.spec.parent, row.spec.group, row.status is BranchStatus.RUNNING)
             for row in overview.branches
@@ -237,9 +237,9 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
     def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:
         return queries.cluster_overview(state), call.services.alert_summary.get_summary(state)
 
-    view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)
-    alarms = (*alarms, *call.services.trends())
-    return build_cluster_status_response(call.services, view, stalled, alarms, call.index or 0, with_loops=query.loops)
+    view, (stalled, alerts) = await read_state(call, read_overview_and_alerts, query)
+    alerts = (*alerts, *call.services.trends())
+    return build_cluster_status_response(call.services, view, stalled, alerts, call.index or 0, with_loops=query.loops)
 
 
 @router.get("/progress", dependencies=[READ])

@@ -74,6 +74,6 @@ def _format_dismissal(client: Client, outcome: Outcome) -> Iterator[str]:
         yield f"dismissed {format_count(outcome.result, 'failed work item')}; a new failure raises the alert again"
     else:
         yield "nothing was dismissed, because no such failure raises an alert"
-    for alarm in client.status().alarms:
-        if alarm.kind in CONDITION_KINDS:
-            yield f"this alert remains until its condition ends: {alarm.sentence}"
+    for alert in client.status().alarms:
+        if alert.kind in CONDITION_KINDS:
+            yield f"this alert remains until its condition ends: {alert.sentence}"

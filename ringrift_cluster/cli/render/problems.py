@@ -59,13 +59,13 @@ def list_work_problems(value: Status) -> Iterator[str]:
         yield f"the cluster is paused: {value.pause_reason or 'no reason given'}; run `ringrift-node resume`"
     elif value.stalled is not None:
         yield f"no jobs are running: {value.stalled.sentence.splitlines()[0]}"
-    for alarm in value.alarms:
-        yield alarm.sentence
+    for alert in value.alarms:
+        yield alert.sentence
 
 
 def _list_problems_of_queried_node(value: Status) -> Iterator[str]:
     """Yield the problems of the node that responded."""
-    complaints = [text for text in value.complaints if not any(text in alarm.sentence for alarm in value.alarms)]
+    complaints = [text for text in value.complaints if not any(text in alert.sentence for alert in value.alarms)]
     yield from filter(None, (value.halted, value.read_only, value.exposure, *complaints, *value.refused.values()))
     agent, files = value.managers.job_manager, value.managers.sync_planner
     if value.leader_id is not None and not value.ready and value.halted is None:

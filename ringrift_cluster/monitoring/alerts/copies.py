@@ -22,12 +22,12 @@ from statemachine.work.availability import REACHABLE
 MAX_READ_FILES = 1_000
 
 
-def replication_alarms(state: State) -> Iterator[Alarm]:
-    yield from _blocked_node_removal_alarms(state)
-    yield from _under_replicated_model_alarms(state)
+def find_replication_alerts(state: State) -> Iterator[Alarm]:
+    yield from _find_blocked_node_removal_alerts(state)
+    yield from _find_under_replicated_model_alerts(state)
 
 
-def _blocked_node_removal_alarms(state: State) -> Iterator[Alarm]:
+def _find_blocked_node_removal_alerts(state: State) -> Iterator[Alarm]:
     """Report nodes that cannot be removed because their files could not be copied, and what they cost."""
     stuck = []
     for name in sorted(state.index.draining_or_dead):
@@ -87,7 +87,7 @@ def _node_departure_start_ms(state: State, peer: Peer) -> int | None:
     return peer.heard_at_ms if machine is not None and machine.rented is not None else None
 
 
-def _under_replicated_model_alarms(state: State) -> Iterator[Alarm]:
+def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
     """Report models with too few copies: fewer than configured, although more storage nodes could hold one.
 
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not

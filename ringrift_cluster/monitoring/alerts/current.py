@@ -18,7 +18,7 @@ from ringrift_cluster.monitoring.alerts import (
     training_states,
     verdicts,
 )
-from ringrift_cluster.monitoring.alerts.gpu_faults import gpu_fault_alarms
+from ringrift_cluster.monitoring.alerts.gpu_faults import find_gpu_fault_alerts
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.names import format_model_name
@@ -39,9 +39,9 @@ MAX_ITEMS = 16
 MAX_MODELS = 100
 
 
-def active_alarms(state: State) -> tuple[Alarm, ...]:
+def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, except those about delayed work. Runs in O(work types + configs)."""
-    alerts = list(failed_work.failed_work_alarms(state))
+    alerts = list(failed_work.find_failed_work_alerts(state))
     unavailable_champions = [
         (config, digest)
         for config, digest in state.index.champions.items()
@@ -49,20 +49,20 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
         or (digest not in state.artifacts and state.config(config) is not None)
     ]
     if unavailable_champions:
-        alerts.append(_unavailable_champion_alarm(state, *min(unavailable_champions), len(unavailable_champions)))
-    alerts += training_states.unavailable_training_state_alarms(state)
-    alerts += copies.replication_alarms(state)
-    alerts += _unready_node_alarms(state)
-    alerts += node_problems.node_problem_alarms(state)
-    alerts += gpu_fault_alarms(state)
-    alerts += orphans.orphaned_file_alarms(state)
-    alerts += _failed_gating_alarms(state)
-    alerts += _rollback_alarms(state)
-    alerts += failing_selfplay.failing_selfplay_alarms(state)
-    alerts += learning.poor_training_progress_alarms(state)
-    alerts += deviations.anomalous_match_result_alarms(state)
-    alerts += verdicts.doubtful_verdict_alarms(state)
-    alerts += rented_machines.rented_machine_alarms(state)
+        alerts.append(_build_unavailable_champion_alert(state, *min(unavailable_champions), len(unavailable_champions)))
+    alerts += training_states.find_unavailable_training_state_alerts(state)
+    alerts += copies.find_replication_alerts(state)
+    alerts += find_unready_node_alerts(state)
+    alerts += node_problems.find_node_problem_alerts(state)
+    alerts += find_gpu_fault_alerts(state)
+    alerts += orphans.find_orphaned_file_alerts(state)
+    alerts += find_failed_gating_alerts(state)
+    alerts += find_rollback_alerts(state)
+    alerts += failing_selfplay.find_failing_selfplay_alerts(state)
+    alerts += learning.find_training_progress_alerts(state)
+    alerts += deviations.find_match_deviation_alerts(state)
+    alerts += verdicts.find_doubtful_verdict_alerts(state)
+    alerts += rented_machines.find_rented_machine_alerts(state)
     missing_templates = list(_find_stages_without_template(state))
     if missing_templates:
         config, template = missing_templates[0]
@@ -76,7 +76,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     return tuple(alerts)
 
 
-def _unready_node_alarms(state: State) -> Iterator[Alarm]:
+def find_unready_node_alerts(state: State) -> Iterator[Alarm]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
     unready = [peer for peer in peers if peer.status in REACHABLE and not _is_node_intentionally_unready(peer)]
@@ -94,7 +94,7 @@ def _is_node_intentionally_unready(peer: Peer) -> bool:
     return bool(peer.ephemeral) if code is NotReadyCode.PREEMPTED else code is not NotReadyCode.OTHER
 
 
-def _failed_gating_alarms(state: State) -> Iterator[Alarm]:
+def find_failed_gating_alerts(state: State) -> Iterator[Alarm]:
     """Report candidate models whose gating matches failed, unless a later model of the config has been decided."""
     undecided = [
         (failure, key)
@@ -126,7 +126,7 @@ def _find_stages_without_template(state: State) -> Iterator[tuple[str, str]]:
                 yield key, stage.template
 
 
-def _unavailable_champion_alarm(state: State, config: str, digest: str, count: int) -> Alarm:
+def _build_unavailable_champion_alert(state: State, config: str, digest: str, count: int) -> Alarm:
     """Build the alert for champions whose file no node can serve, which blocks self-play and gating matches."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
@@ -148,7 +148,7 @@ def _find_rollback_target_model(state: State, config: str) -> str:
     )
 
 
-def _rollback_alarms(state: State) -> Iterator[Alarm]:
+def find_rollback_alerts(state: State) -> Iterator[Alarm]:
     """Report configs whose latest promotion was rolled back because the new champion lost to its predecessor."""
     rollbacks = []
     for key, digest in state.index.champions.items():

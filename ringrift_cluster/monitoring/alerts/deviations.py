@@ -175,7 +175,7 @@ def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
-def anomalous_match_result_alarms(state: State) -> Iterator[Alarm]:
+def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
     outliers = [
         row

@@ -15,7 +15,7 @@ from statemachine.state import State
 MIN_FAILURES = 3
 
 
-def find_failed_start_alarms(state: State) -> Iterator[Alarm]:
+def find_failed_start_alerts(state: State) -> Iterator[Alarm]:
     """Report the nodes in service on which jobs repeatedly fail to start, whatever the status of their items."""
     worst_by_node: dict[str, StartFailures] = {}
     for name in sorted(set().union(*state.index.start_failures.values())):

@@ -31,11 +31,11 @@ class StageFailures(NamedTuple):
     item_count: int
 
 
-def failed_work_alarms(state: State) -> Iterator[Alarm]:
+def find_failed_work_alerts(state: State) -> Iterator[Alarm]:
     """Report the open failures, newest first. The counts of the alerts add up to the number of these items."""
     stages = sorted(_iter_failing_stages(state), key=lambda stage: (-stage.latest.finished_at_ms, stage.latest.seq))
     for stage in stages[:MAX_LISTED_STAGES]:
-        yield _build_stage_alarm(state, stage)
+        yield _build_stage_alert(state, stage)
     if other_count := sum(stage.item_count for stage in stages[MAX_LISTED_STAGES:]):
         text = f"{other_count} more work {'item' if other_count == 1 else 'items'} failed"
         yield Alarm.of(KIND, other_count, text, "; run `ringrift-node jobs list --status failed` to see the errors")
@@ -68,7 +68,7 @@ def _is_work_no_longer_needed(state: State, item: Work) -> bool:
     return is_in_training_chain and config is not None and spec.work_type not in config.stages
 
 
-def _build_stage_alarm(state: State, stage: StageFailures) -> Alarm:
+def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
     item, count = stage
     spec = item.spec
     subject = f"{spec.config}: {spec.work_type}" if spec.config else spec.work_type
@@ -77,8 +77,8 @@ def _build_stage_alarm(state: State, stage: StageFailures) -> Alarm:
     if state.cluster.supports(CLEARED_FAILURES):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
         details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
-    alarm = Alarm.of(KIND, count, headline, details, work_type=spec.work_type)
-    return replace(alarm, config=spec.config, work=item.work)
+    alert = Alarm.of(KIND, count, headline, details, work_type=spec.work_type)
+    return replace(alert, config=spec.config, work=item.work)
 
 
 def format_next_commands(item: Work) -> str:

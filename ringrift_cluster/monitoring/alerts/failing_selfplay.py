@@ -13,7 +13,7 @@ from statemachine.query_results import Alarm
 from statemachine.state import State
 
 
-def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
+def find_failing_selfplay_alerts(state: State) -> Iterator[Alarm]:
     """Report configs whose self-play keeps failing, in O(configs). Failing branches are stopped, not reported."""
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
     throttled = [(key, failing) for key in enabled if (failing := find_selfplay_failures(state, key))]
@@ -28,5 +28,5 @@ def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
         )
         item = state.work[first.work]
         details = f"; {summarize_item_error(state, item)}; {format_next_commands(item)}"
-        alarm = Alarm.of("failing_selfplay", len(failing_configs), text, details, work_type="selfplay")
-        yield replace(alarm, config=key, work=item.work)
+        alert = Alarm.of("failing_selfplay", len(failing_configs), text, details, work_type="selfplay")
+        yield replace(alert, config=key, work=item.work)

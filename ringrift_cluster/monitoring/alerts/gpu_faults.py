@@ -9,7 +9,7 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
 
-def gpu_fault_alarms(state: State) -> Iterator[Alarm]:
+def find_gpu_fault_alerts(state: State) -> Iterator[Alarm]:
     """Yield one alert for the faulty GPUs of live nodes. Draining the GPU or its node acknowledges a fault."""
     faulty_gpus = []
     for name in sorted(state.index.with_faulty_gpus):

@@ -9,7 +9,7 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
 
-def idle_gpu_alarms(state: State) -> Iterator[Alarm]:
+def find_idle_gpu_alerts(state: State) -> Iterator[Alarm]:
     """Yield one alert for all idle GPUs that are assigned to a job."""
     idle: dict[tuple[str, str], str] = {}
     for name in state.index.live_jobs:

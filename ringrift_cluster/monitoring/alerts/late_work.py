@@ -24,11 +24,11 @@ STARVED_FACTOR = 10
 def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
     """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
     reasons = SchedulingExplainer(state)
-    alarms = (*_find_stalled_work_alarms(state, reasons), *_find_starved_config_alarms(state, reasons))
-    return () if state.cluster.paused else (*alarms, *_find_missing_program_alarms(state))
+    alerts = (*_find_stalled_work_alerts(state, reasons), *_find_starved_config_alerts(state, reasons))
+    return () if state.cluster.paused else (*alerts, *_find_missing_program_alerts(state))
 
 
-def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
+def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
     """Yield an alert for job templates whose source tree, program or project version is not on any node."""
     if not state.index.lacking:
         return
@@ -51,7 +51,7 @@ def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("no_program", len(unrunnable), text, f": {reason}")
 
 
-def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
+def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.count_live_jobs_by_type()
     counts: Counter[str] = Counter()
@@ -67,12 +67,12 @@ def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> lis
                 oldest_by_type[work_type] = item
     overdue = sorted(oldest_by_type.values(), key=lambda item: (item.ready_at_ms, item.seq))
     return [
-        _build_stalled_work_alarm(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
+        _build_stalled_work_alert(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
         for n, item in enumerate(overdue)
     ]
 
 
-def _find_starved_config_alarms(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
+def _find_starved_config_alerts(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.count_live_jobs_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
@@ -118,7 +118,7 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     )
 
 
-def _build_stalled_work_alarm(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
+def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"

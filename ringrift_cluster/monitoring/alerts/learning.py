@@ -30,7 +30,7 @@ FLAT_DIVISOR = 200
 #: Training is stalled if no model was produced for this multiple of the longest interval between recent models.
 IDLE_FACTOR = 5
 #: Minimum duration of a training stall, as a multiple of `timing.alarm_after_ms`.
-IDLE_ALARMS = 10
+IDLE_ALERT_DELAYS = 10
 _NUMBER = re.compile(r"([0-9]{1,9})(?:\.([0-9]{1,18}))?")
 _DEAD = re.compile(r"([0-9]{1,9}) of ([0-9]{1,9})")
 
@@ -40,7 +40,7 @@ def latest_training_metrics(state: State, config: str) -> dict[str, str]:
     return next(_iterate_training_metrics(state, config), {})
 
 
-def poor_training_progress_alarms(state: State) -> Iterator[Alarm]:
+def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
     """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
     Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
@@ -60,8 +60,8 @@ def poor_training_progress_alarms(state: State) -> Iterator[Alarm]:
             "train for fewer steps, or lower `learning_rate`"
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
-    yield from _champion_regression_alarms(state, enabled)
-    yield from _collapse_alarms(state, enabled)
+    yield from _find_champion_regression_alerts(state, enabled)
+    yield from _find_collapse_alerts(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
@@ -70,7 +70,7 @@ def poor_training_progress_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
 
-def _champion_regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
+def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
     """Report configs without a gate whose champions have become weaker."""
     reviews = ((key, check_ungated_champions_for_regression(state, key, state.configs()[key])[1]) for key in keys)
     regressed = [(key, regression) for key, regression in reviews if regression is not None]
@@ -87,7 +87,7 @@ def _champion_regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm
         yield Alarm.of("regression", len(regressed), text, advice, work_type="training")
 
 
-def _collapse_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
+def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
     rows = (state.training_lines[key] for key in keys if key in state.training_lines)
     collapses = [(row.config, row.collapse) for row in rows if row.collapse is not None]
     if collapses:
@@ -183,7 +183,9 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
         and not describe_if_target_elo_reached(state, config)
         and not has_trained_last_generation(state, config)
     )
-    if expects_models and idle_ms >= max(IDLE_FACTOR * max_interval_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
+    if expects_models and idle_ms >= max(
+        IDLE_FACTOR * max_interval_ms, IDLE_ALERT_DELAYS * state.timing.alarm_after_ms
+    ):
         text = (
             f"no model has been trained for {idle_ms // 60_000} min; check its self-play and training items with "
             f"`ringrift-node work list --config {config}`"

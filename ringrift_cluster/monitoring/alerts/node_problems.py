@@ -14,7 +14,7 @@ from statemachine.work.availability import REACHABLE
 MAX_NAMED = 5
 
 
-def node_problem_alarms(state: State) -> Iterator[Alarm]:
+def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
     """Yield one alert for each code that reachable nodes report, with the text of the first of those nodes."""
     texts_by_code: dict[NodeProblemCode, dict[str, list[str]]] = {}
     for name in sorted(state.index.with_problems):

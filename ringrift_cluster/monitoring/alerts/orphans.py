@@ -11,7 +11,7 @@ from statemachine.work.availability import REACHABLE
 MAX_NAMED = 3
 
 
-def orphaned_file_alarms(state: State) -> Iterator[Alarm]:
+def find_orphaned_file_alerts(state: State) -> Iterator[Alarm]:
     """Report the orphans on reachable nodes and in their buckets."""
     files: dict[str, int] = {}
     for name in sorted(state.index.with_orphans):
@@ -19,10 +19,10 @@ def orphaned_file_alarms(state: State) -> Iterator[Alarm]:
         if peer.status in REACHABLE:
             files.update(peer.orphans or {})
     if files:
-        yield build_orphan_alarm(files)
+        yield build_orphan_alert(files)
 
 
-def build_orphan_alarm(files: Mapping[str, int]) -> Alarm:
+def build_orphan_alert(files: Mapping[str, int]) -> Alarm:
     """Build the alert from the number of orphans by holder."""
     holders = sorted(files)
     names = ", ".join(holders[:MAX_NAMED]) + (", ..." if len(holders) > MAX_NAMED else "")

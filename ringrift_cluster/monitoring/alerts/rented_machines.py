@@ -31,16 +31,16 @@ UNUSED_TIMEOUT_MS = HOUR_MS
 HELD_TIMEOUT_MS = 600_000
 
 
-def rented_machine_alarms(state: State) -> Iterator[Alarm]:
-    yield from _untracked_machine_alarms(state)
-    yield from _overdue_termination_alarms(state)
-    yield from _suspended_machine_type_alarms(state.rentals)
-    yield from _held_pilot_alarms(state)
-    yield from _unsuitable_machine_type_alarms(state.rentals)
-    yield from _idle_machine_alarms(state)
+def find_rented_machine_alerts(state: State) -> Iterator[Alarm]:
+    yield from _find_untracked_machine_alerts(state)
+    yield from _find_overdue_termination_alerts(state)
+    yield from _find_suspended_machine_type_alerts(state.rentals)
+    yield from _find_held_pilot_alerts(state)
+    yield from _find_unsuitable_machine_type_alerts(state.rentals)
+    yield from _find_idle_machine_alerts(state)
 
 
-def _untracked_machine_alarms(state: State) -> Iterator[Alarm]:
+def _find_untracked_machine_alerts(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
     if names := untracked_machines(state.rentals, machines):
         subject = "machine is" if len(names) == 1 else "machines are"
@@ -56,7 +56,7 @@ def _untracked_machine_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("unknown_machines", len(names), text, advice)
 
 
-def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
+def _find_overdue_termination_alerts(state: State) -> Iterator[Alarm]:
     overdue = []
     for name, rental in state.rentals.machines.items():
         is_terminating = rental.ending_ms and not rental.gone and name in state.machines()
@@ -77,7 +77,7 @@ def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
 
 
-def _suspended_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
     if machine_types := suspended_machine_types(rentals):
         reasons = {
             rental.blocked
@@ -97,7 +97,7 @@ def _suspended_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
         yield Alarm.of("machines_without_node", len(machine_types), text)
 
 
-def _held_pilot_alarms(state: State) -> Iterator[Alarm]:
+def _find_held_pilot_alerts(state: State) -> Iterator[Alarm]:
     """Report pilots that wait for a person. The records are not updated while the autoscaler is disabled."""
     held = [
         (state.now_ms - rental.blocked_ms, name, rental.blocked)
@@ -116,7 +116,7 @@ def _held_pilot_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("held_pilots", len(overdue), text, advice, waited_ms=waited_ms)
 
 
-def _unsuitable_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+def _find_unsuitable_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
     if descriptions := describe_unsuitable_machine_types(rentals):
         cents = sum(rentals.types[machine_type].wasted_cents for machine_type in descriptions)
         text = (
@@ -169,7 +169,7 @@ def _describe_resources_below_advertised(record: MachineTypeRecord) -> str:
     return "; ".join(shortfalls) or f"free disk space: {reported.disk_bytes >> 20} MiB reported"
 
 
-def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
+def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
     """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
     idle = []
     rentals = state.rentals.machines

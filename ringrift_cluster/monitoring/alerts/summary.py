@@ -6,29 +6,29 @@ from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts import current, idle_gpus
-from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alarms
+from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
-from ringrift_cluster.monitoring.game_defects import find_game_defect_alarms
+from ringrift_cluster.monitoring.game_defects import find_game_defect_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
 
 
-def collect_active_alarms(state: State) -> tuple[Alarm, ...]:
+def collect_active_alerts(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
     return (
         *find_late_work_alerts(state),
-        *find_failed_start_alarms(state),
-        *current.active_alarms(state),
-        *find_game_defect_alarms(state),
-        *idle_gpus.idle_gpu_alarms(state),
+        *find_failed_start_alerts(state),
+        *current.find_state_alerts(state),
+        *find_game_defect_alerts(state),
+        *idle_gpus.find_idle_gpu_alerts(state),
     )
 
 
 class AlertSummary(NamedTuple):
     #: The reason why no jobs are running although work items are pending.
     stalled: Why | None
-    alarms: tuple[Alarm, ...]
+    alerts: tuple[Alarm, ...]
 
 
 class AlertSummaryCache:
@@ -41,5 +41,5 @@ class AlertSummaryCache:
         return self._cache.get(
             state,
             "",
-            lambda: AlertSummary(SchedulingExplainer(state).explain_stalled_queue(), collect_active_alarms(state)),
+            lambda: AlertSummary(SchedulingExplainer(state).explain_stalled_queue(), collect_active_alerts(state)),
         )

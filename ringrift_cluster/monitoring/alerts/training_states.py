@@ -9,7 +9,7 @@ from statemachine.query_results import Alarm
 from statemachine.state import State
 
 
-def unavailable_training_state_alarms(state: State) -> Iterator[Alarm]:
+def find_unavailable_training_state_alerts(state: State) -> Iterator[Alarm]:
     waits = [(key, wait) for key in sorted(state.configs()) if (wait := find_reason_training_must_wait(state, key))]
     if not waits:
         return

@@ -43,12 +43,12 @@ def find_trend_alerts(recent: Series, latest: Mapping[str, float] | None = None)
     `recent` has means over `STEP_MIN`, and `latest` has each series' newest sample.
     """
     return (
-        *_forecast_disk_and_memory_alarms(recent, latest or {}),
-        *_find_queue_growth_alarms(recent.get("pending", ())),
+        *_forecast_disk_and_memory_alerts(recent, latest or {}),
+        *_find_queue_growth_alerts(recent.get("pending", ())),
     )
 
 
-def _forecast_disk_and_memory_alarms(recent: Series, latest: Mapping[str, float]) -> Iterator[Alarm]:
+def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]) -> Iterator[Alarm]:
     for metric, kind, advice in (
         ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
         ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
@@ -76,7 +76,7 @@ def _forecast_disk_and_memory_alarms(recent: Series, latest: Mapping[str, float]
             yield Alarm.of(kind, len(forecasts), text, f"; {advice}{other_nodes_note}")
 
 
-def _find_queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm]:
+def _find_queue_growth_alerts(pending: Sequence[float | None]) -> Iterator[Alarm]:
     """Yield an alert if the work queue grew in every 30-minute interval of the window."""
     samples = [value for value in pending if value is not None]
     if len(samples) < WINDOW_MIN // STEP_MIN:

@@ -34,14 +34,14 @@ MIN_FAULTS, GAMES_PER_FAULT = 3, 100
 MIN_FAILURES = 2
 
 
-def doubtful_verdict_alarms(state: State) -> Iterator[Alarm]:
+def find_doubtful_verdict_alerts(state: State) -> Iterator[Alarm]:
     tests = _list_running_and_recent_tests(state)
-    yield from _excluded_node_alarms(state, tests)
-    yield from _failing_node_alarms(state, tests)
-    yield from _postponed_verdict_alarms(state, tests)
-    yield from _crashing_player_alarms(state, tests)
-    yield from _exhausted_book_alarms(tests)
-    yield from _withdrawn_verdict_alarms(state)
+    yield from _find_excluded_node_alerts(state, tests)
+    yield from _find_failing_node_alerts(state, tests)
+    yield from _find_postponed_verdict_alerts(state, tests)
+    yield from _find_crashing_player_alerts(state, tests)
+    yield from _find_exhausted_book_alerts(tests)
+    yield from _find_withdrawn_verdict_alerts(state)
 
 
 def _list_running_and_recent_tests(state: State) -> list[TwoPlayerTest]:
@@ -65,7 +65,7 @@ def _is_node_in_service(state: State, node: str) -> bool:
     return peer is not None and not peer.left and not peer.draining
 
 
-def _excluded_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_excluded_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     exclusions = []
     for test in tests:
         for entry in get_review(test).excluded:
@@ -86,7 +86,7 @@ def _excluded_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[
         yield Alarm.of("excluded_nodes", len(nodes), text, advice)
 
 
-def _failing_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_failing_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     """Report the nodes on which a test's jobs keep failing, although another node has played for that test."""
     failures = []
     for test in tests:
@@ -106,7 +106,7 @@ def _failing_node_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[A
         yield Alarm.of("nodes_failing_tests", len(nodes), text, details)
 
 
-def _postponed_verdict_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_postponed_verdict_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     holds = []
     for test in filter(is_test_running, tests):
         hold = get_review(test).hold
@@ -132,7 +132,7 @@ def _has_recent_match(state: State, test: TwoPlayerTest) -> bool:
     return latest is not None and latest.at_ms > state.now_ms - LONG_HOLD_MS
 
 
-def _crashing_player_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     affected = []
     for test in tests:
         if not is_test_running(test) and test.finished_at_ms <= state.now_ms - RECENT_FAULTS_MS:
@@ -150,7 +150,7 @@ def _crashing_player_alarms(state: State, tests: list[TwoPlayerTest]) -> Iterato
         yield Alarm.of("crashing_players", len(affected), text, f"; see {_format_show_command(test)}")
 
 
-def _exhausted_book_alarms(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     """Report configs whose latest gating match ran out of openings, which the next match will probably do too."""
     latest_by_config: dict[str, Gauntlet] = {}
     for test in tests:
@@ -164,7 +164,7 @@ def _exhausted_book_alarms(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
         yield Alarm.of("exhausted_books", len(notes), notes[0])
 
 
-def _withdrawn_verdict_alarms(state: State) -> Iterator[Alarm]:
+def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
     """Report withdrawn verdicts that promoted a model or rolled it back. For a champion, the alert does not expire."""
     gauntlets = {}
     for digest in state.index.champions.values():

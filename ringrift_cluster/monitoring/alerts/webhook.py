@@ -17,7 +17,7 @@ import httpx
 
 from executors.backoff import Backoff
 from ringrift_cluster.monitoring.alerts import failed_work
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 
@@ -39,9 +39,9 @@ class TrackedAlert:
     is_notified: bool = False
 
 
-def format_alert_name(alarm: Alarm) -> str:
+def format_alert_name(alert: Alarm) -> str:
     """Return the name under which an alert is sent. All alerts about failed work items share one name."""
-    return f"{alarm.kind}/{alarm.work_type}" if alarm.work_type and alarm.kind != failed_work.KIND else alarm.kind
+    return f"{alert.kind}/{alert.work_type}" if alert.work_type and alert.kind != failed_work.KIND else alert.kind
 
 
 class AlertNotifier:
@@ -99,12 +99,12 @@ class AlertNotifier:
             for name in set(status.voters) - set(status.voters_heard)
         }
         try:
-            state_alarms = (await self._replica.read(collect_active_alarms)).value
+            state_alerts = (await self._replica.read(collect_active_alerts)).value
         except ReplicaError:
             return voter_alerts
         headlines: dict[str, list[str]] = {}
-        for alarm in (*state_alarms, *self._trends()):
-            headlines.setdefault(format_alert_name(alarm), []).append(alarm.headline)
+        for alert in (*state_alerts, *self._trends()):
+            headlines.setdefault(format_alert_name(alert), []).append(alert.headline)
         return voter_alerts | {name: "; ".join(texts) for name, texts in headlines.items()}
 
     def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:

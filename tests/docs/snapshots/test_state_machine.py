@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import snapshot_format
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, ReleaseHolder
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -115,7 +115,7 @@ def test_refusals(snapshot) -> None:
 def test_alerts(snapshot) -> None:
     lines = []
     for case, steps in ALERTS.items():
-        (alert,) = active_alarms(given(*steps).state)
+        (alert,) = find_state_alerts(given(*steps).state)
         lines.append(f"{case} [{alert.kind}]: {alert.sentence}")
     assert "\n".join(lines) == snapshot
 

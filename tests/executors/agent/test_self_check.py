@@ -19,7 +19,7 @@ from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_tes
 from executors.drivers.local import LocalDriver
 from executors.process import control as process_control
 from executors.process import shim
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_agent_node
@@ -63,7 +63,7 @@ async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gon
         await wait_until_async(lambda: refusal(one))
         assert refusal(one).startswith(FAILURE_PREFIX)
         assert len(refusal(one)) <= MAX_REASON_CHARS
-        assert [alarm.kind for alarm in active_alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
+        assert [alarm.kind for alarm in find_state_alerts(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
         monkeypatch.undo()
         await wait_until_async(lambda: not refusal(one))
         one.assign_job(build_python_template(GAMES))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands import Command, encode_command
 from statemachine.commands.gangs import ReportMemberReady
@@ -86,7 +86,7 @@ class RentedSite(Site):
         )
 
     def alerts(self) -> dict[str, Alarm]:
-        return {alarm.kind: alarm for alarm in active_alarms(self.state)}
+        return {alarm.kind: alarm for alarm in find_state_alerts(self.state)}
 
     async def wait(self, minutes: int, *, change_leader: bool = False) -> None:
         for _ in range(minutes):

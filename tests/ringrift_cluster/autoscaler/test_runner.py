@@ -18,7 +18,7 @@ from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
@@ -303,7 +303,7 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     assert len(site.cloud.created) == 2
     assert (site.cloud.machines, site.machines) == ({}, {})
     assert "small" in site.report.does
-    kinds = [alarm.kind for alarm in active_alarms(site.replica.machine.state)]
+    kinds = [alarm.kind for alarm in find_state_alerts(site.replica.machine.state)]
     assert ("machines_without_node" in kinds) == (level >= RENTAL_RECORDS)
 
 
@@ -318,7 +318,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert list(site.cloud.machines) == [name, "rented-other-1"]
     state = site.replica.machine.state
     assert inventory.build_fleet_view(state).unknown_machines == [name]
-    assert "unknown_machines" in {alarm.kind for alarm in active_alarms(state)}
+    assert "unknown_machines" in {alarm.kind for alarm in find_state_alerts(state)}
     assert f"ringrift-node fleet terminate {name}" in site.report.does
     site.replica.commit_commands(
         change_setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back")))
@@ -327,7 +327,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert site.replica.machine.state.rentals.machines[name].cents == 9, "as much as the dearest type"
     await site.poll(times=10, each_ms=MINUTE_MS)
     assert (list(site.cloud.machines), site.machines) == (["rented-other-1"], {})
-    assert "unknown_machines" not in {alarm.kind for alarm in active_alarms(state)}
+    assert "unknown_machines" not in {alarm.kind for alarm in find_state_alerts(state)}
 
 
 async def test_ineffective_destroy_is_retried_and_raises_an_alert():
@@ -342,7 +342,7 @@ async def test_ineffective_destroy_is_retried_and_raises_an_alert():
     site.cloud.immortal = True
     await site.poll(times=70, each_ms=MINUTE_MS)
     assert site.cloud.destroyed > 5
-    (alarm,) = active_alarms(site.replica.machine.state)
+    (alarm,) = find_state_alerts(site.replica.machine.state)
     assert alarm.kind == "machines_not_ended"
     assert name in alarm.sentence
     assert 60 <= alarm.waited_ms / MINUTE_MS < 70

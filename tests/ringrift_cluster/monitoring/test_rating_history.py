@@ -98,17 +98,17 @@ async def test_samples_from_before_a_long_stop_are_placed_by_their_game_counts(t
 
 async def test_a_clearly_weaker_champion_raises_an_alert_however_uncertain_the_baseline_is(tmp_path: Path) -> None:
     cluster = train_champions({"a": 500, "b": 320, "c": 180})
-    (alert,) = (await record_minute(cluster, tmp_path / "history.sqlite")).alarms
+    (alert,) = (await record_minute(cluster, tmp_path / "history.sqlite")).alerts
     assert alert.kind == "strength_falling"
     assert 100 in numbers_in(alert.sentence)
     promote(cluster, "d", UNGATED)
-    assert len((await record_minute(cluster, tmp_path / "history.sqlite")).alarms) == 1, "d has not played yet"
+    assert len((await record_minute(cluster, tmp_path / "history.sqlite")).alerts) == 1, "d has not played yet"
 
 
 @pytest.mark.parametrize(("pairs", "pairs_won"), [(500, 320), (500, 240), (10, 3)], ids=["rise", "small", "uncertain"])
 async def test_other_changes_raise_no_alert(tmp_path: Path, pairs: int, pairs_won: int) -> None:
     cluster = train_champions({"a": pairs // 2, "b": pairs_won}, pairs)
-    assert (await record_minute(cluster, tmp_path / "history.sqlite")).alarms == ()
+    assert (await record_minute(cluster, tmp_path / "history.sqlite")).alerts == ()
 
 
 @pytest.mark.parametrize(("harness", "alerts"), [("policy-only", 1), ("other", 0)])
@@ -122,4 +122,4 @@ async def test_a_champion_that_loses_every_game_raises_an_alert_at_equal_setting
     if not alerts:
         players = (f"{digest_of(name)}@{harness}" for name in "cx")
         cluster.apply_steps(RecordMatch("draw", CONFIG, build_pair_result(*players, 10, 10)))
-    assert len((await record_minute(cluster, tmp_path / "history.sqlite")).alarms) == alerts
+    assert len((await record_minute(cluster, tmp_path / "history.sqlite")).alerts) == alerts

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import DrainPeer
@@ -92,7 +92,7 @@ def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
 
 
 def alerts(cluster: StateMachineCluster) -> list[Alarm]:
-    return [alarm for alarm in collect_active_alarms(cluster.state) if alarm.kind == "jobs_not_starting"]
+    return [alarm for alarm in collect_active_alerts(cluster.state) if alarm.kind == "jobs_not_starting"]
 
 
 @pytest.mark.parametrize("fault", ["hangs", "fails", "ignores stop requests"])

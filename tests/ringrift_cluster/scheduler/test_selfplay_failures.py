@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.scheduler.selfplay_failures import (
     MAX_BACKOFF_MS,
     MIN_BACKOFF_MS,
@@ -53,7 +53,7 @@ def test_one_failure_or_two_change_nothing() -> None:
     fail(cluster, *"ab")
     assert len("ab") < MIN_CONSECUTIVE_FAILURES
     assert find_selfplay_failures(cluster.state, CONFIG) is None
-    assert "failing_selfplay" not in [alarm.kind for alarm in active_alarms(cluster.state)]
+    assert "failing_selfplay" not in [alarm.kind for alarm in find_state_alerts(cluster.state)]
 
 
 def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
@@ -70,7 +70,7 @@ def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
 
 def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     cluster = hopeless()
-    (alarm,) = [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failing_selfplay"]
+    (alarm,) = [alarm for alarm in find_state_alerts(cluster.state) if alarm.kind == "failing_selfplay"]
     assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
     cluster.advance_time(MIN_BACKOFF_MS)
     found = find_selfplay_failures(cluster.state, CONFIG)

@@ -422,7 +422,7 @@ REVERTS = {
     "missing-copies-raise-no-alert": Revert(
         Rule.COPIES,
         transfers.train_with_full_storage_node,
-        {"ringrift_cluster.monitoring.alerts.copies._under_replicated_model_alarms": lambda state: ()},
+        {"ringrift_cluster.monitoring.alerts.copies._find_under_replicated_model_alerts": lambda state: ()},
     ),
     "full-storage-strands-files": Revert(
         Rule.COPIES,

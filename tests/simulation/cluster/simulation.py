@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.query_results import Alarm
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import PeerStatus
@@ -182,7 +182,7 @@ class Simulation:
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._requirements.check_pending_items()
-            self._handle_alerts(collect_active_alarms(world.state))
+            self._handle_alerts(collect_active_alerts(world.state))
         if world.is_due_every(minutes=180):
             check_rows(world.state)
             check_indexes(world.state)

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.demand import SelfplayDemand
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -228,7 +228,7 @@ def test_a_collapsed_trainer_returns_to_the_champion_and_recovers(elo_loss: int)
         collapsed_at_seq = state.cluster.seq
         simulation.step()
     champion = state.index.champions[KEY]
-    assert "collapse" in [alert.kind for alert in active_alarms(state)]
+    assert "collapse" in [alert.kind for alert in find_state_alerts(state)]
     simulation.draw_elo_gain = lambda generation: 100
     simulation.run_until(lambda: not state.training_lines[KEY].collapse)
     later_items = [item for item in state.work.values() if item.seq > collapsed_at_seq]

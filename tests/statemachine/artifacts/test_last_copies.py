@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
@@ -33,7 +33,7 @@ def targets(cluster: StateMachineCluster) -> list[str]:
 
 
 def alert(cluster: StateMachineCluster, kind: str) -> Alarm | None:
-    return next((alarm for alarm in active_alarms(cluster.state) if alarm.kind == kind), None)
+    return next((alarm for alarm in find_state_alerts(cluster.state) if alarm.kind == kind), None)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.artifacts.registry import build_manifest_entry, list_holder_manifests
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact, RegisterArtifact, ReportCorruptCopy
@@ -89,11 +89,11 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     cluster.apply_steps(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
     cluster.apply_steps(AddHolder(M, "a"))
     cluster.apply_steps(add_work("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
     ready = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert "input_unserved" not in [reason.code for reason in ready.reasons]
     cluster.advance_time(200_000, beating=("b",))
-    (lost,) = active_alarms(cluster.state)
+    (lost,) = find_state_alerts(cluster.state)
     assert (lost.kind, lost.count) == ("unserved_champion", 1)
     assert mentions(lost.sentence, "g1", CONFIG)
     assert "rollback" not in lost.sentence, "there is no earlier champion"
@@ -101,13 +101,13 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     assert why.reasons[0].code == "input_unserved"
     assert M[:12] in why.sentence
     cluster.apply_steps(DropHolder(M, "a"))
-    (unheld,) = active_alarms(cluster.state)
+    (unheld,) = find_state_alerts(cluster.state)
     assert unheld.kind == "unserved_champion"
     assert unheld.sentence != lost.sentence
     cluster.apply_steps(AddHolder(M, S3))
-    assert active_alarms(cluster.state), "nobody who is there has access to the store"
+    assert find_state_alerts(cluster.state), "nobody who is there has access to the store"
     cluster.apply_steps(join_node("c", labels=(S3,)))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
     assert queries.resolve_input(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
 
 
@@ -121,7 +121,7 @@ def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
         )
         cluster.advance_time(1_000, beating=("a",))
     cluster.apply_steps(AddHolder(digest_of("first"), "a"), AddHolder(digest_of("second"), "a"))
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert f"ringrift-node models rollback {CONFIG} g2 --reason lost" in alarm.sentence
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
@@ -36,7 +36,7 @@ def own_champion(evidence: str) -> tuple[Any, ...]:
 
 def test_the_alert_counts_the_orphans_of_reachable_nodes_and_each_bucket_once() -> None:
     def counts() -> list[int]:
-        return [alarm.count for alarm in active_alarms(cluster.state) if alarm.kind == "orphaned_files"]
+        return [alarm.count for alarm in find_state_alerts(cluster.state) if alarm.kind == "orphaned_files"]
 
     cluster = cluster_with(ReportOrphans("a", {"a": 1, "store:x": 10}), ReportOrphans("b", {"b": 100, "store:x": 10}))
     assert counts() == [111]

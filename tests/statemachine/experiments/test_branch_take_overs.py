@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from executors.agent.interactive import stage_programs
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
@@ -102,7 +102,7 @@ def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, statu
     cluster.apply_steps(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
     assert cluster.state.branches[SLOW].status is status
     assert cluster.state.config(CONFIG) == config()
-    assert [alarm.kind for alarm in active_alarms(cluster.state)].count("unserved_champion") == alerts
+    assert [alarm.kind for alarm in find_state_alerts(cluster.state)].count("unserved_champion") == alerts
 
 
 def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_since():

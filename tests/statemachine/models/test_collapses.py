@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import AttributedCommand
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
@@ -58,7 +58,7 @@ def list_players_in_window(cluster: LineCluster) -> list[str]:
 
 
 def has_alert(cluster: LineCluster) -> bool:
-    return "collapse" in [alert.kind for alert in active_alarms(cluster.state)]
+    return "collapse" in [alert.kind for alert in find_state_alerts(cluster.state)]
 
 
 @pytest.mark.parametrize(("pacing", "head"), [("independent", "g2"), ("lockstep", "g1")])
@@ -169,7 +169,7 @@ def test_skipped_models_are_no_rejections() -> None:
         assert cluster.apply_steps(SkipCandidate(CONFIG, digest_of(name))) is True
     assert all(was_skipped(cluster.state.models[digest_of(name)]) for name in names)
     assert cluster.events("CandidateRejected") == []
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
     assert cluster.head() == (names[-1], "")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.errors import Code
@@ -54,7 +54,7 @@ def record(cluster: StateMachineCluster, model: str, opponent: str, wins: int, l
 
 
 def has_alert(cluster: StateMachineCluster) -> bool:
-    return any(alarm.kind == "regression" for alarm in active_alarms(cluster.state))
+    return any(alarm.kind == "regression" for alarm in find_state_alerts(cluster.state))
 
 
 def test_only_a_config_without_a_gate_may_promote_without_a_match() -> None:

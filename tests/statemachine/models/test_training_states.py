@@ -9,7 +9,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.models import PromoteModel, ReproduceModel, RollbackModel
@@ -114,7 +114,7 @@ def pair(state: int, model: int) -> tuple[str, str]:
 
 
 def waiting_count(cluster: StateMachineCluster) -> int:
-    return sum(alarm.count for alarm in active_alarms(cluster.state) if alarm.kind == "training_state_unavailable")
+    return sum(alarm.count for alarm in find_state_alerts(cluster.state) if alarm.kind == "training_state_unavailable")
 
 
 def recovered_state(number: int) -> RegisterOrphan2:

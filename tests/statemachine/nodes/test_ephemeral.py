@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import astuple, replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import settings as st
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability
@@ -159,10 +159,10 @@ def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
 @pytest.mark.parametrize(("reason", "alerts"), [(STOPPING, []), (f"{PREEMPTED}: now", []), ("low disk", ["not_ready"])])
 def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]):
     cluster = given(ephemeral(replace(join_node("pod"), facts=build_peer_facts(not_ready=reason))))
-    assert [alarm.kind for alarm in active_alarms(cluster.state)] == alerts
+    assert [alarm.kind for alarm in find_state_alerts(cluster.state)] == alerts
     file = RegisterArtifact(digest=digest_of("f"), size_bytes=1, artifact_kind="file", config="", peer="pod")
     cluster.apply_steps(file, DrainPeer("pod", True))
-    assert active_alarms(cluster.advance_time(DEAD_MS).state) == ()
+    assert find_state_alerts(cluster.advance_time(DEAD_MS).state) == ()
 
 
 def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():

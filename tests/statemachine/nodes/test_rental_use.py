@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm
@@ -43,7 +43,7 @@ def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> State
 
 
 def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in active_alarms(cluster.state)}
+    return {alarm.kind: alarm for alarm in find_state_alerts(cluster.state)}
 
 
 @pytest.mark.parametrize(

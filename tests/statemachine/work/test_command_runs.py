@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RetryWork, RunCommand
@@ -151,7 +151,7 @@ def test_failing_commands_raise_no_alert_and_count_against_no_node():
     job = cluster.job("r")
     cluster.apply_steps(StopJob(job.job, job.fence, "it hangs", "hung"), complete_job("r", counts={}))
     assert (cluster.state.peers["a"].failures, cluster.state.peers["a"].held_until_ms) == (0, 0)
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
 
 
 def test_short_jobs_do_not_make_a_long_command_look_hung():

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import MAX_ERROR_CHARS, summarize_error
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.alerts.failed_work import MAX_LISTED_STAGES
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
@@ -62,7 +62,7 @@ def fail(cluster: StateMachineCluster, name: str, work_type: str = "selfplay", c
 
 def count_failures(cluster: StateMachineCluster) -> dict[tuple[str, str], int]:
     check_indexes(cluster.state)
-    alarms = active_alarms(cluster.state)
+    alarms = find_state_alerts(cluster.state)
     return {(alarm.config, alarm.work_type): alarm.count for alarm in alarms if alarm.kind == "dead_letters"}
 
 
@@ -75,7 +75,7 @@ def add_champion(cluster: StateMachineCluster) -> None:
 def test_the_alert_names_the_config_the_stage_the_exception_and_the_next_commands(level):
     cluster = build_cluster(level)
     fail(cluster, "w", "training")
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.config, alarm.work_type, alarm.work) == (CONFIG, "training", "w")
     assert mentions(alarm.sentence, CONFIG, "training", "KeyError: 'lr' (net/train.py:41)", "logs w", "jobs rerun w")
     assert ("jobs dismiss w" in alarm.sentence) == (level >= CLEARED_FAILURES)
@@ -100,7 +100,7 @@ def test_only_the_exception_that_failed_the_job_gets_a_location(error, summary):
 def test_an_item_of_an_external_worker_is_not_offered_for_a_rerun():
     cluster = build_cluster()
     fail(cluster, "w", "report", "", template="")
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert "rerun" not in alarm.sentence
 
 
@@ -169,18 +169,18 @@ def test_dismissed_self_play_failures_return_with_the_next_failure():
     cluster = build_cluster().advance_time(1)
     for number in range(3):
         fail(cluster, f"selfplay-{CONFIG}-{number}")
-    assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"dead_letters", "failing_selfplay"}
+    assert {alarm.kind for alarm in find_state_alerts(cluster.state)} == {"dead_letters", "failing_selfplay"}
     cluster.apply_steps(DismissFailures(config=CONFIG))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
     fail(cluster, f"selfplay-{CONFIG}-3")
-    assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"dead_letters", "failing_selfplay"}
+    assert {alarm.kind for alarm in find_state_alerts(cluster.state)} == {"dead_letters", "failing_selfplay"}
 
 
 def test_many_failing_stages_are_counted_but_not_listed():
     cluster = build_cluster()
     for number in range(MAX_LISTED_STAGES + 2):
         fail(cluster, f"w{number}", f"type{number}")
-    assert [alarm.count for alarm in active_alarms(cluster.state)] == [1] * MAX_LISTED_STAGES + [2]
+    assert [alarm.count for alarm in find_state_alerts(cluster.state)] == [1] * MAX_LISTED_STAGES + [2]
 
 
 @pytest.mark.parametrize(("status", "alerts"), [("cancelled", 0), ("abandoned", 1)])
@@ -205,9 +205,9 @@ def test_an_undecided_candidate_outlasts_a_dismissal_until_its_config_is_paused(
     cluster.apply_steps(ConcludeGauntlet2("g", "abandoned", Evidence("sprt", note="cancelled: enough"), code=code))
     assert len(count_failures(cluster)) == alerts
     cluster.apply_steps(DismissFailures())
-    assert [alarm.kind for alarm in active_alarms(cluster.state)] == ["failed_tests"]
+    assert [alarm.kind for alarm in find_state_alerts(cluster.state)] == ["failed_tests"]
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], enabled=False)))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
 
 
 def test_work_that_will_not_run_again_raises_no_alert():

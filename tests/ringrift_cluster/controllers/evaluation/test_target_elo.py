@@ -12,7 +12,7 @@ from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.manager import POLICIES, ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation import elo
@@ -72,7 +72,7 @@ def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeyp
     for controller in (
         *(controller for controller, _ in POLICIES.values()),
         collect_rating_inputs,
-        collect_active_alarms,
+        collect_active_alerts,
     ):
         controller(state)
     assert max(sizes) <= 1

@@ -14,7 +14,7 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.evaluation.verdict_checks import CONFIRMATION_TIMEOUT_MS
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
 from statemachine.commands import Command
@@ -135,7 +135,7 @@ class MixedFleet(Fleet):
         return next(iter(self.state.gauntlets.values())).status
 
     def get_alerts(self) -> dict[str, str]:
-        return {alarm.kind: alarm.sentence for alarm in active_alarms(self.state)}
+        return {alarm.kind: alarm.sentence for alarm in find_state_alerts(self.state)}
 
     def count_games(self) -> int:
         return total_games(sum_node_results(get_results_by_node(self.state, self.state.plans["t"]).values()).tally)

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
@@ -54,14 +54,14 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     assert {games / 4, games} <= numbers_in(event.detail["reason"])
     assert f"watch-{KEY}-g1-" in event.detail["reason"]
     assert fleet.state.models[loser].status is ModelStatus.FORMER
-    assert "rolled_back" in [alarm.kind for alarm in active_alarms(fleet.state)]
+    assert "rolled_back" in [alarm.kind for alarm in find_state_alerts(fleet.state)]
     for _ in range(60):
         fleet.run_round()
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert len(rollbacks(fleet)) == 1
     assert fleet.state.totals[KEY].promotions > 1, "later models are promoted"
     # The two models had a different result earlier on other nodes, so those nodes may appear to deviate.
-    assert {alarm.kind for alarm in active_alarms(fleet.state)} <= {"deviating_nodes"}
+    assert {alarm.kind for alarm in find_state_alerts(fleet.state)} <= {"deviating_nodes"}
     assert fleet.refused == []
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.training_needs import find_model_to_continue_training
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -202,7 +202,7 @@ def test_without_a_gate_every_model_is_promoted_and_rated_and_a_regression_alert
     fleet.run_until(lambda: len(fleet.trained()) == 4)
     assert [model.status for model in fleet.trained()[:3]] == ["former", "former", "champion"]
     assert not fleet.state.gauntlets
-    assert any(alarm.kind == "regression" for alarm in active_alarms(fleet.state)) == alerts
+    assert any(alarm.kind == "regression" for alarm in find_state_alerts(fleet.state)) == alerts
 
 
 def test_an_uploaded_state_never_expires() -> None:

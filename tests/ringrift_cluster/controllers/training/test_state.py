@@ -9,7 +9,7 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts, fi
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
 from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
@@ -66,7 +66,7 @@ class StatefulPipeline(Pipeline):
             self.send_heartbeats(5_000)
 
     def state_alert(self) -> str:
-        alarms = active_alarms(self.state)
+        alarms = find_state_alerts(self.state)
         return "".join(alarm.sentence for alarm in alarms if alarm.kind == "training_state_unavailable")
 
     def assert_training_waits(self) -> None:

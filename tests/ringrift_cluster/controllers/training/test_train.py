@@ -9,7 +9,7 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -120,7 +120,7 @@ def test_training_waits_for_an_imported_champion_instead_of_returning_to_the_rep
     cluster.advance_time(200_000, beating=("a",))
     assert queue_training(cluster.state) == []
     assert explain_idle_stage(cluster.state, CONFIG, config, "training") != explanation_when_due
-    assert "unserved_champion" in {alarm.kind for alarm in active_alarms(cluster.state)}
+    assert "unserved_champion" in {alarm.kind for alarm in find_state_alerts(cluster.state)}
     cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("later"), "its file is lost"))
     assert inputs(wanted(cluster))[1] == digest_of("m")
 

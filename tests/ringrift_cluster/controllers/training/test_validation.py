@@ -13,7 +13,7 @@ from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
@@ -198,7 +198,7 @@ def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: C
 
 
 def failed_tests(fleet: Fleet) -> str:
-    return next((alarm.sentence for alarm in active_alarms(fleet.state) if alarm.kind == "failed_tests"), "")
+    return next((alarm.sentence for alarm in find_state_alerts(fleet.state) if alarm.kind == "failed_tests"), "")
 
 
 def refused(fleet: Fleet) -> list[Model]:

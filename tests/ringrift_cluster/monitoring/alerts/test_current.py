@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import settings as st
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
@@ -44,7 +44,7 @@ def test_items_that_failed_for_good_are_an_alarm() -> None:
         start_job("w"),
         fail_job("w"),
     )
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
 
 
@@ -52,37 +52,37 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> 
     stage = Stage(template="mine")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
     cluster = given(join_node("trainer"), change_setting(f"config/{CONFIG}", config))
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
     assert mentions(alarm.sentence, CONFIG, "template/mine")
     cluster.apply_steps(
         *train_candidate("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     )
-    assert active_alarms(cluster.state)[0].count == 3, "it needs no first model any more"
+    assert find_state_alerts(cluster.state)[0].count == 3, "it needs no first model any more"
     cluster.apply_steps(change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
     step = Step("export", Stage("export"))
     cluster.apply_steps(
         change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), define_template("mine")
     )
-    assert "template/export" in active_alarms(cluster.state)[0].sentence
+    assert "template/export" in find_state_alerts(cluster.state)[0].sentence
     cluster.apply_steps(define_template("export"))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
 
 
 def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons() -> None:
     cluster = given(*(join_node(name, not_ready="low disk") for name in "abcd"), join_node("e"))
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
     assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
 
 
 def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
     cluster = given(join_node("a", not_ready="low disk"), join_node("b"))
-    assert [(alarm.kind, alarm.count) for alarm in active_alarms(cluster.state)] == [("not_ready", 1)]
-    assert active_alarms(cluster.advance_time(st.Timing().dead_after_ms, beating=("b",)).state) == ()
+    assert [(alarm.kind, alarm.count) for alarm in find_state_alerts(cluster.state)] == [("not_ready", 1)]
+    assert find_state_alerts(cluster.advance_time(st.Timing().dead_after_ms, beating=("b",)).state) == ()
     cluster = given(join_node("a", not_ready="low disk"), join_node("a"))
-    assert active_alarms(cluster.state) == ()
+    assert find_state_alerts(cluster.state) == ()
 
 
 def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
@@ -96,7 +96,7 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
 
     def found() -> list[Alarm]:
-        return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failed_tests"]
+        return [alarm for alarm in find_state_alerts(cluster.state) if alarm.kind == "failed_tests"]
 
     against = f"{digest_of('old')}@policy-only"
     cluster.apply_steps(StartGauntlet("g1", CONFIG, digest_of("new"), against))
@@ -124,7 +124,7 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
     cluster.apply_steps(PromoteModel(CONFIG, old, "", Evidence("initial")))
 
     def found() -> list[Alarm]:
-        return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "rolled_back"]
+        return [alarm for alarm in find_state_alerts(cluster.state) if alarm.kind == "rolled_back"]
 
     def tested(name: str, verdict: str, wins: int = 0, losses: int = 0) -> Evidence:
         games = 2 * (wins + losses)

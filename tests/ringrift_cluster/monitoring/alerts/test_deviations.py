@@ -8,7 +8,7 @@ import random
 import pytest
 
 from ringrift_cluster.monitoring.alerts import deviations
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.alerts.deviations import (
     chi_square_tail,
     homogeneity_p_value,
@@ -79,7 +79,7 @@ def test_honest_nodes_fit_whatever_their_luck():
             for row in deviations.rank_nodes_by_score_deviation(list_recent_match_results_by_node(state))
             if row.verdict == "deviating"
         ]
-        assert not [alarm for alarm in active_alarms(state) if alarm.kind == "deviating_nodes"]
+        assert not [alarm for alarm in find_state_alerts(state) if alarm.kind == "deviating_nodes"]
 
 
 def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_taken_out():
@@ -89,7 +89,7 @@ def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_take
     assert "idle" not in {row.node_id for row in rows}
     assert [(row.node_id, row.verdict) for row in rows if row.verdict != "fits"] == [("node4", "deviating")]
     assert (rows[0].groups, round(rows[0].others_score, 1)) == (1000, 0.6)
-    (alarm,) = (one for one in active_alarms(cluster.state) if one.kind == "deviating_nodes")
+    (alarm,) = (one for one in find_state_alerts(cluster.state) if one.kind == "deviating_nodes")
     assert "node4" in alarm.sentence
     assert "matches void --node node4" in alarm.sentence
 
@@ -109,19 +109,19 @@ def test_voiding_is_not_advised_until_a_third_node_shows_which_of_two_nodes_is_w
     cluster = given(match(1, "good", 70, 30), match(2, "bad", 50, 950))
     if third_node_pairs:
         cluster.apply_steps(match(3, "third", third_node_pairs, 0))
-    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
     assert {"good", "bad"} <= set(words_in(alarm.sentence))
     assert "matches void" not in alarm.sentence
 
     cluster.apply_steps(match(4, "third", 70, 30))
-    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
     assert "matches void --node bad" in alarm.sentence
     assert "good" not in words_in(alarm.sentence)
 
 
 def test_a_node_with_few_games_is_not_compared():
     cluster = given(match(1, "odd", 0, 40), *(match(number, f"node{number}", 4, 0) for number in range(2, 30)))
-    (alarm,) = deviations.anomalous_match_result_alarms(cluster.state)
+    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
     assert alarm.count == 1
     assert "matches void --node odd" in alarm.sentence
 
@@ -190,7 +190,7 @@ def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verd
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", verdict)
     (standing,) = cluster.state.standings.values()
     assert (standing.matches, cluster.state.totals[CONFIG].evaluation_games) == (1, 200)
-    told = [one.sentence for one in active_alarms(cluster.state) if one.kind == "differing_audits"]
+    told = [one.sentence for one in find_state_alerts(cluster.state) if one.kind == "differing_audits"]
     assert len(told) == (verdict == "different")
     assert all(found.repeated_by in words_in(text) for text in told)
     assert cluster.copy_via_snapshot().state.index.audits == cluster.state.index.audits
@@ -213,5 +213,5 @@ def test_a_large_fleet_is_compared_over_several_iterations(monkeypatch):
         others = tuple((f"n{n:02}", (10 + number, 20, 10)) for n in range(60))
         odd = (("odd", (900, 5, number)),) if number == 0 else ()
         state.index.results_by_node[CONFIG, "a", f"b{number}", 3] = (*others, *odd)
-    looks = [[alarm.kind for alarm in deviations.anomalous_match_result_alarms(state)] for _ in range(3)]
+    looks = [[alarm.kind for alarm in deviations.find_match_deviation_alerts(state)] for _ in range(3)]
     assert looks == [[], ["deviating_nodes"], ["deviating_nodes"]]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import Command
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts
@@ -19,7 +19,7 @@ def report_gpus(*faults: str) -> RecordHeartbeats:
 
 def test_the_alert_counts_the_faulty_gpus_and_names_the_first() -> None:
     cluster = given(join_node("a"), report_gpus("", "lost: gone", "temperature: hot"))
-    (alarm,) = active_alarms(cluster.copy_via_snapshot().state)
+    (alarm,) = find_state_alerts(cluster.copy_via_snapshot().state)
     assert (alarm.kind, alarm.count) == ("gpu_faults", 2)
     assert mentions(alarm.sentence, "gpu1", "gone")
 
@@ -29,5 +29,5 @@ def test_the_alert_counts_the_faulty_gpus_and_names_the_first() -> None:
 )
 def test_the_alert_ends_when_the_gpu_recovers_or_is_no_longer_expected_to_work(remedy: Command) -> None:
     cluster = given(join_node("a"), report_gpus("lost: gone"))
-    assert active_alarms(cluster.state)
-    assert not active_alarms(cluster.when(remedy).state)
+    assert find_state_alerts(cluster.state)
+    assert not find_state_alerts(cluster.when(remedy).state)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.idle_gpus import idle_gpu_alarms
+from ringrift_cluster.monitoring.alerts.idle_gpus import find_idle_gpu_alerts
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.feature_levels import IDLE_GPU_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Needs
@@ -29,12 +29,12 @@ def running(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
 
 
 def counts(cluster: StateMachineCluster) -> list[int]:
-    return [alarm.count for alarm in idle_gpu_alarms(cluster.state)]
+    return [alarm.count for alarm in find_idle_gpu_alerts(cluster.state)]
 
 
 def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
     cluster = running().when(report("gpu0", "gpu1"), send_heartbeats("a"))
-    (alarm,) = idle_gpu_alarms(cluster.copy_via_snapshot().state)
+    (alarm,) = find_idle_gpu_alerts(cluster.copy_via_snapshot().state)
     assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
     assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
     assert counts(cluster.when(report())) == []

@@ -6,12 +6,12 @@ from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts.learning import (
     FLAT_IN_A_ROW,
-    IDLE_ALARMS,
+    IDLE_ALERT_DELAYS,
     IDLE_FACTOR,
     REJECTED_IN_A_ROW,
     WORSE_IN_A_ROW,
+    find_training_progress_alerts,
     latest_training_metrics,
-    poor_training_progress_alarms,
 )
 from statemachine import settings as st
 from statemachine.commands.cluster import PauseCluster
@@ -73,7 +73,7 @@ def reject(cluster: StateMachineCluster, name: str) -> None:
 
 
 def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in poor_training_progress_alarms(cluster.state)}
+    return {alarm.kind: alarm for alarm in find_training_progress_alerts(cluster.state)}
 
 
 def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_loss() -> None:
@@ -156,4 +156,4 @@ def test_a_config_that_has_not_trained_for_much_longer_than_usual_is_an_alarm() 
 
 def test_the_first_trainings_of_a_config_may_take_their_time() -> None:
     cluster = learning()
-    assert found(cluster.advance_time(2 * IDLE_ALARMS * st.Timing().alarm_after_ms)) == {}
+    assert found(cluster.advance_time(2 * IDLE_ALERT_DELAYS * st.Timing().alarm_after_ms)) == {}

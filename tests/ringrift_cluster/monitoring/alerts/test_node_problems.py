@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.peers import LeavePeer, ReportNodeProblems
 from statemachine.errors import Code
 from statemachine.schema.peers import PeerStatus
@@ -14,7 +14,7 @@ UPLOADS = NodeProblem(NodeProblemCode.UPLOADS_FAILING, "HTTP 401")
 
 
 def count_nodes_by_alert(cluster: StateMachineCluster) -> dict[str, int]:
-    return {alarm.kind: alarm.count for alarm in active_alarms(cluster.state)}
+    return {alarm.kind: alarm.count for alarm in find_state_alerts(cluster.state)}
 
 
 def test_each_code_has_an_alert_until_its_nodes_recover_or_leave() -> None:
@@ -30,7 +30,7 @@ def test_each_code_has_an_alert_until_its_nodes_recover_or_leave() -> None:
 def test_the_headline_has_one_text_and_names_a_limited_number_of_nodes() -> None:
     names = [f"gpu-{number}" for number in range(9)]
     cluster = given(*map(join_node, names), *(ReportNodeProblems(name, (EXPIRY,)) for name in names))
-    (alarm,) = active_alarms(cluster.state)
+    (alarm,) = find_state_alerts(cluster.state)
     assert alarm.count == 9
     assert alarm.headline.count(EXPIRY.text) == 1
     assert [name for name in names if name in alarm.headline] == names[:6]

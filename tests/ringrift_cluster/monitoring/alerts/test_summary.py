@@ -26,7 +26,7 @@ def test_alert_cache_lifetime_grows_with_cluster_size(
         found.append(state.now_ms)
         return ()
 
-    monkeypatch.setattr(present, "collect_active_alarms", alarms)
+    monkeypatch.setattr(present, "collect_active_alerts", alarms)
     known = AlertSummaryCache()
     begun = state.now_ms
     for later in (0, kept_ms - 1, kept_ms, kept_ms + 1):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts import verdicts
-from ringrift_cluster.monitoring.alerts.current import active_alarms
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
@@ -42,7 +42,7 @@ def _shorten_periods(monkeypatch):
 
 
 def find_alert(cluster, kind):
-    return next((alarm for alarm in active_alarms(cluster.state) if alarm.kind == kind), None)
+    return next((alarm for alarm in find_state_alerts(cluster.state) if alarm.kind == kind), None)
 
 
 def list_named_nodes(alert):
@@ -53,7 +53,7 @@ def list_named_nodes(alert):
 def test_an_excluded_node_is_reported_until_some_time_after_its_test(test):
     cluster = start_tests()
     play_match(cluster, test, "node1")
-    assert list(verdicts.doubtful_verdict_alarms(cluster.state)) == []
+    assert list(verdicts.find_doubtful_verdict_alerts(cluster.state)) == []
     cluster.apply_steps(ExcludeNode(test, "node2", "it deviates"))
     conclude_test(cluster, test)
     alert = find_alert(cluster, "excluded_nodes")
@@ -70,9 +70,9 @@ def test_a_node_that_is_out_of_service_is_not_reported(remedy):
     fail_evaluation(cluster, AB_TEST, "node2")
     fail_evaluation(cluster, AB_TEST, "node2")
     cluster.apply_steps(ExcludeNode(GATE, "node2", "it deviates"))
-    assert len(list(verdicts.doubtful_verdict_alarms(cluster.state))) == 2
+    assert len(list(verdicts.find_doubtful_verdict_alerts(cluster.state))) == 2
     cluster.apply_steps(remedy)
-    assert list(verdicts.doubtful_verdict_alarms(cluster.state)) == []
+    assert list(verdicts.find_doubtful_verdict_alerts(cluster.state)) == []
 
 
 def test_an_external_worker_is_counted_once_and_only_while_its_tests_run():

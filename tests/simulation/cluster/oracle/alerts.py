@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.failed_work import failed_work_alarms
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import DismissFailures
@@ -21,7 +21,7 @@ class AlertsOracle:
 
     def _list_reported_stages(self) -> set[tuple[str, str]]:
         """Return the config and work type of each alert. Both are empty for the alert that counts further stages."""
-        return {(alert.config, alert.work_type) for alert in failed_work_alarms(self._world.state)}
+        return {(alert.config, alert.work_type) for alert in find_failed_work_alerts(self._world.state)}
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alarms
+from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.jobs import FailJob
@@ -165,7 +165,7 @@ class VerdictOracle:
             self._report(f"no alert names {node}, which was excluded from {name}")
 
     def _has_alert(self, kind: str, text: str = "") -> bool:
-        return any(alert.kind == kind and text in alert.sentence for alert in collect_active_alarms(self._world.state))
+        return any(alert.kind == kind and text in alert.sentence for alert in collect_active_alerts(self._world.state))
 
     # --- Voided games -------------------------------------------------------------------------------
 
