@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from executors.engines.openspiel_defects import find_defect
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -14,6 +15,9 @@ def list_game_defects(config: GameConfig) -> list[str]:
     """Return a sentence for each defective game that a stage of the config plays."""
     games = dict.fromkeys(stage.params.get("openspiel", "") for stage in config.stages.values())
     return [f"{rules} is not played correctly: {defect}" for rules in games if (defect := find_defect(rules))]
+
+
+DEFECTIVE_GAME = AlertKind("defective_game", "A config trains an OpenSpiel game that is known to be played wrongly.")
 
 
 def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
@@ -28,4 +32,4 @@ def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
         others = f" and {len(defects) - 1} more" if len(defects) > 1 else ""
         headline = f"OpenSpiel plays the game of {key}{others} wrongly"
         details = f"; {defects[key]}; run `ringrift-node pause {key}`, and create another config"
-        yield Alarm.of("defective_game", len(defects), headline, details)
+        yield DEFECTIVE_GAME.build_alert(len(defects), headline, details)

@@ -29,7 +29,12 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.alerts.learning import latest_training_metrics
+from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
+from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
+from ringrift_cluster.monitoring.alerts.gpus import IDLE_GPUS
+from ringrift_cluster.monitoring.alerts.late_work import STALLED
+from ringrift_cluster.monitoring.alerts.learning import NOT_LEARNING, latest_training_metrics
+from ringrift_cluster.monitoring.alerts.node_problems import NOT_READY
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
@@ -86,19 +91,23 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
     yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
     yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
     yield build_labelled_gauge("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
-    not_ready_count = sum(alert.count for alert in alerts if alert.kind == "not_ready")
+    not_ready_count = sum(alert.count for alert in alerts if alert.kind == NOT_READY.name)
     yield gauge(
         "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
     )
     alert_counts = {alert.kind: alert.count for alert in alerts}
     yield gauge(
-        "nodes_deviating", "Nodes whose match results are statistical outliers", alert_counts.get("deviating_nodes", 0)
+        "nodes_deviating",
+        "Nodes whose match results are statistical outliers",
+        alert_counts.get(DEVIATING_NODES.name, 0),
     )
-    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alert_counts.get("idle_gpus", 0))
+    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alert_counts.get(IDLE_GPUS.name, 0))
     yield gauge(
-        "audits_differing", "Evaluations that another node could not reproduce", alert_counts.get("differing_audits", 0)
+        "audits_differing",
+        "Evaluations that another node could not reproduce",
+        alert_counts.get(DIFFERING_AUDITS.name, 0),
     )
-    open_failures = sum(alert.count for alert in alerts if alert.kind == "dead_letters")
+    open_failures = sum(alert.count for alert in alerts if alert.kind == DEAD_LETTERS.name)
     yield gauge("work_failures_open", "Failed work items that raise the alert dead_letters", open_failures)
     yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
     yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
@@ -111,7 +120,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
             by_type.add_metric([work_type, status], count)
     yield by_type
     waited = dict.fromkeys(overview.work_by_type, 0.0)
-    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in alerts if alert.kind == "stalled"}
+    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in alerts if alert.kind == STALLED.name}
     yield build_labelled_gauge(
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
@@ -152,7 +161,7 @@ def collect_loss_and_plateau_metrics(
                 with suppress(ValueError):
                     losses.add_metric([config, name.removesuffix("_loss")], numbers.parse_finite_number(text))
     yield losses
-    stalled_configs = sum(alert.count for alert in alerts if alert.kind == "not_learning")
+    stalled_configs = sum(alert.count for alert in alerts if alert.kind == NOT_LEARNING.name)
     yield gauge(
         "configs_not_learning",
         "Configs that are not improving; see `alarms` in /status for the reasons",

@@ -7,6 +7,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability, count_copies, designated_storage_nodes
@@ -25,6 +26,9 @@ MAX_READ_FILES = 1_000
 def find_replication_alerts(state: State) -> Iterator[Alarm]:
     yield from _find_blocked_node_removal_alerts(state)
     yield from _find_under_replicated_model_alerts(state)
+
+
+LAST_COPIES = AlertKind("last_copies", "A node that is leaving has the last copy of files that could not be copied.")
 
 
 def _find_blocked_node_removal_alerts(state: State) -> Iterator[Alarm]:
@@ -53,7 +57,7 @@ def _find_blocked_node_removal_alerts(state: State) -> Iterator[Alarm]:
     cause = copies.obstacle or f"copying has not finished after {waited_ms // 60_000} min"
     advice = _advise_on_last_copies(state.peers[node])
     details = f": {node} has the last copy of {last_copies.describe_last_copies(copies)}, and {cause}; {advice}"
-    yield Alarm.of("last_copies", len(stuck), headline, details, waited_ms=waited_ms)
+    yield LAST_COPIES.build_alert(len(stuck), headline, details, waited_ms=waited_ms)
 
 
 def _advise_on_last_copies(peer: Peer) -> str:
@@ -87,6 +91,11 @@ def _node_departure_start_ms(state: State, peer: Peer) -> int | None:
     return peer.heard_at_ms if machine is not None and machine.rented is not None else None
 
 
+UNDER_REPLICATED_MODELS = AlertKind(
+    "under_replicated_models", "Models have fewer copies than configured, although more copies are possible."
+)
+
+
 def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
     """Report models with too few copies: fewer than configured, although more storage nodes could hold one.
 
@@ -113,7 +122,7 @@ def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
             f"{required_copies} copies on storage nodes (holders: {', '.join(model.holders)})"
         )
         advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
-        yield Alarm.of("under_replicated_models", len(under_replicated), headline, advice)
+        yield UNDER_REPLICATED_MODELS.build_alert(len(under_replicated), headline, advice)
 
 
 def _collect_stored_models(state: State) -> set[str]:

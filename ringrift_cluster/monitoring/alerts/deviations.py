@@ -14,6 +14,7 @@ from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
@@ -175,6 +176,12 @@ def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
+DEVIATING_NODES = AlertKind("deviating_nodes", "The match results of some nodes are statistical outliers.")
+DIFFERING_AUDITS = AlertKind(
+    "differing_audits", "An evaluation gave a different result when it was repeated on another node."
+)
+
+
 def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
     outliers = [
@@ -200,7 +207,7 @@ def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
         ]
         if len(set(suspects)) > 1:
             advice = f"; {suspects[0]} and {suspects[1]} cannot be told apart, so check both, or let a third node play"
-        yield Alarm.of("deviating_nodes", len(nodes), text, advice)
+        yield DEVIATING_NODES.build_alert(len(nodes), text, advice)
     differing = [audit for audit in compare_repeated_evaluations(state) if audit.verdict == "different"]
     if differing:
         audit = differing[0]
@@ -209,4 +216,4 @@ def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
             f"repeated on another node (latest: match {audit.match} on {audit.node_id}, "
             f"repeated on {audit.repeated_by})"
         )
-        yield Alarm.of("differing_audits", len(differing), text, "; see `ringrift-node matches nodes`")
+        yield DIFFERING_AUDITS.build_alert(len(differing), text, "; see `ringrift-node matches nodes`")

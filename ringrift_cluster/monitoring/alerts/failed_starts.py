@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from operator import attrgetter
 
-from ringrift_cluster.monitoring.alerts.current import MAX_EXPLAINED
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
 from statemachine.jobs import start_failures
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PeerStatus, StartFailures
@@ -13,6 +13,9 @@ from statemachine.state import State
 
 #: Number of consecutive start failures that raises the alert. Fewer can result from one slow download or build.
 MIN_FAILURES = 3
+
+
+JOBS_NOT_STARTING = AlertKind("jobs_not_starting", "Jobs repeatedly fail to start on nodes that send heartbeats.")
 
 
 def find_failed_start_alerts(state: State) -> Iterator[Alarm]:
@@ -35,4 +38,4 @@ def find_failed_start_alerts(state: State) -> Iterator[Alarm]:
         f"`ringrift-node nodes drain {first_name}`; if jobs need longer to prepare, raise timing.start_within_ms"
     )
     headline = f"jobs repeatedly fail to start on {names}"
-    yield Alarm.of("jobs_not_starting", len(worst_by_node), headline, details, work_type=first.work_type)
+    yield JOBS_NOT_STARTING.build_alert(len(worst_by_node), headline, details, work_type=first.work_type)

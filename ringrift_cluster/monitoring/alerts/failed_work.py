@@ -1,4 +1,4 @@
-"""Alerts about work items that have failed permanently, one for each stage of a config."""
+"""Alerts about stages whose work items have failed permanently, or that cannot queue work at all."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.origins import has_purpose
+from statemachine.queries import champion_digest
 from statemachine.query_results import Alarm
 from statemachine.reasons import get_test_reason_code
 from statemachine.schema.gauntlets import Gauntlet
@@ -19,7 +21,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import ReasonCode
 
-KIND = "dead_letters"
 #: Maximum number of stages with their own alert. One more alert counts the items of the others.
 MAX_LISTED_STAGES = 5
 #: Number of a stage's newest open failures that are examined. Older failures are only counted.
@@ -31,6 +32,11 @@ class StageFailures(NamedTuple):
     item_count: int
 
 
+DEAD_LETTERS = AlertKind(
+    "dead_letters", "Work items of a stage have failed permanently. Its next success or `jobs dismiss` ends the alert."
+)
+
+
 def find_failed_work_alerts(state: State) -> Iterator[Alarm]:
     """Report the open failures, newest first. The counts of the alerts add up to the number of these items."""
     stages = sorted(_iter_failing_stages(state), key=lambda stage: (-stage.latest.finished_at_ms, stage.latest.seq))
@@ -38,7 +44,9 @@ def find_failed_work_alerts(state: State) -> Iterator[Alarm]:
         yield _build_stage_alert(state, stage)
     if other_count := sum(stage.item_count for stage in stages[MAX_LISTED_STAGES:]):
         text = f"{other_count} more work {'item' if other_count == 1 else 'items'} failed"
-        yield Alarm.of(KIND, other_count, text, "; run `ringrift-node jobs list --status failed` to see the errors")
+        yield DEAD_LETTERS.build_alert(
+            other_count, text, "; run `ringrift-node jobs list --status failed` to see the errors"
+        )
 
 
 def _iter_failing_stages(state: State) -> Iterator[StageFailures]:
@@ -77,7 +85,7 @@ def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
     if state.cluster.supports(CLEARED_FAILURES):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
         details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
-    alert = Alarm.of(KIND, count, headline, details, work_type=spec.work_type)
+    alert = DEAD_LETTERS.build_alert(count, headline, details, work_type=spec.work_type)
     return replace(alert, config=spec.config, work=item.work)
 
 
@@ -86,3 +94,30 @@ def format_next_commands(item: Work) -> str:
     if not item.spec.template:
         return f"run `ringrift-node jobs show {item.work}`"  # An external worker ran it and has its log.
     return f"run `ringrift-node logs {item.work}`; to debug locally, run `ringrift-node jobs rerun {item.work}`"
+
+
+NO_TEMPLATE = AlertKind("no_template", "A pipeline stage names a job template that does not exist.")
+
+
+def find_missing_template_alerts(state: State) -> Iterator[Alarm]:
+    missing_templates = list(_find_stages_without_template(state))
+    if missing_templates:
+        config, template = missing_templates[0]
+        subject = "stage has" if len(missing_templates) == 1 else "stages have"
+        text = (
+            f"{len(missing_templates)} pipeline {subject} no job template; {config} needs the missing setting "
+            f"template/{template}, so no work is queued for that stage"
+        )
+        advice = f"; add it with `ringrift-node settings set template/{template} VALUE`"
+        yield NO_TEMPLATE.build_alert(len(missing_templates), text, advice)
+
+
+def _find_stages_without_template(state: State) -> Iterator[tuple[str, str]]:
+    """Yield (config, template) for each pipeline stage whose template does not exist."""
+    for key, config in state.configs().items():
+        if not config.enabled:
+            continue
+        for name, stage in config.stages.items():
+            is_done = name == "initial" and champion_digest(state, key)
+            if not is_done and state.template(stage.template) is None:
+                yield key, stage.template

@@ -8,9 +8,12 @@ from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
 from ringrift_cluster.monitoring.alerts.failed_work import format_next_commands
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.query_results import Alarm
 from statemachine.state import State
+
+FAILING_SELFPLAY = AlertKind("failing_selfplay", "The self-play jobs of a config keep failing.")
 
 
 def find_failing_selfplay_alerts(state: State) -> Iterator[Alarm]:
@@ -28,5 +31,5 @@ def find_failing_selfplay_alerts(state: State) -> Iterator[Alarm]:
         )
         item = state.work[first.work]
         details = f"; {summarize_item_error(state, item)}; {format_next_commands(item)}"
-        alert = Alarm.of("failing_selfplay", len(failing_configs), text, details, work_type="selfplay")
+        alert = FAILING_SELFPLAY.build_alert(len(failing_configs), text, details, work_type="selfplay")
         yield replace(alert, config=key, work=item.work)

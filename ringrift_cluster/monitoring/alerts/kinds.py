@@ -1,54 +1,30 @@
-"""The kinds of alerts that `status`, the dashboard and the webhook report."""
+"""The declaration of a kind of alert. The alerts reference is generated from all declarations."""
 
-from collections.abc import Mapping
+from __future__ import annotations
 
-#: The condition that raises each kind of alert.
-ALERT_KINDS: Mapping[str, str] = {
-    "stalled": "Items of a work type have waited for `timing.alarm_after_ms`, and none is running.",
-    "starved": "A config's work has waited for a long time while other configs run work of that type.",
-    "queue_growing": "The number of pending work items keeps growing.",
-    "dead_letters": "Work items of a stage have failed permanently. Its next success or `jobs dismiss` ends the alert.",
-    "no_template": "A pipeline stage names a job template that does not exist.",
-    "no_program": "No node has, or can build, the program of a job template.",
-    "not_ready": "Reachable nodes do not accept jobs, for example because of low disk space.",
-    "certificate_expiring": "The TLS certificate of a node expires within 21 days, or has expired.",
-    "tls_files_invalid": "A node cannot load its changed TLS files, or its certificate is revoked.",
-    "insecure_settings": "A node has a readable secret file, accepts unencrypted connections or uses a user's token.",
-    "raft_disk": "The disk of a voter's Raft log is nearly full, or a snapshot cannot be written.",
-    "changes_dropped": "A voter has dropped changes to the cluster state because of a bug.",
-    "uploads_failing": "The uploads from one node to another have failed for at least a minute.",
-    "storage_failing": "A node has failed to store, fetch or copy files for 5 minutes.",
-    "jobs_not_starting": "Jobs repeatedly fail to start on nodes that send heartbeats.",
-    "disk_filling": "A node's disk will be full within hours at the current rate.",
-    "memory_filling": "A node's memory will be exhausted within hours at the current rate.",
-    "gpu_faults": "Live nodes report GPUs that are out of service and have not been drained.",
-    "idle_gpus": "Running jobs have left their GPUs idle for `timing.gpu_idle_ms`.",
-    "deviating_nodes": "The match results of some nodes are statistical outliers.",
-    "differing_audits": "An evaluation gave a different result when it was repeated on another node.",
-    "excluded_nodes": "A node was excluded from a test, because its results or crashes deviate from other nodes.",
-    "nodes_failing_tests": "The jobs of a test keep failing on a node, but succeed on other nodes.",
-    "postponed_verdicts": "A test needs games from another node, or two nodes disagree and cannot be told apart.",
-    "crashing_players": "Players crash or lose on time in at least 1 % of the games of a test.",
-    "exhausted_books": "A gating match ended undecided, because its deterministic games had used every opening.",
-    "withdrawn_verdicts": "A promotion or rollback was based on games that have since been voided.",
-    "unserved_champion": "No reachable node has the file of a champion.",
-    "under_replicated_models": "Models have fewer copies than configured, although more copies are possible.",
-    "last_copies": "A node that is leaving has the last copy of files that could not be copied.",
-    "orphaned_files": "Nodes or buckets hold files of another cluster.",
-    "training_state_unavailable": "Training is blocked: its newest saved state is unreachable, lost or orphaned.",
-    "failing_selfplay": "The self-play jobs of a config keep failing.",
-    "defective_game": "A config trains an OpenSpiel game that is known to be played wrongly.",
-    "failed_tests": "Candidate models have no gating decision because their evaluations failed.",
-    "rolled_back": "A new champion lost to its predecessor, which was restored.",
-    "strength_falling": "A champion is clearly weaker than an earlier champion of the last 24 hours.",
-    "regression": "A champion that was promoted without a gating match is clearly weaker than an earlier champion.",
-    "collapse": "A trained model cannot play, or has clearly lost against the champion.",
-    "not_learning": "The models of a config no longer improve.",
-    "worse_than_guessing": "The models of a config predict worse than a constant prediction.",
-    "unknown_machines": "The provider lists machines under this cluster's names that are not in the inventory.",
-    "machines_not_ended": "The provider still lists machines whose termination was requested.",
-    "machines_without_node": "Rented machines of a type did not join the cluster, so the type is suspended.",
-    "unsuitable_machines": "Rented machines of one type did not run the work for which they were rented.",
-    "held_pilots": "Pilots are held in the queue of a batch scheduler, and need a person to release them.",
-    "idle_machines": "Paid rented machines have run no job for an hour.",
-}
+from typing import NamedTuple
+
+from statemachine.query_results import Alarm, Reason
+
+#: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
+MAX_EXPLAINED = 3
+
+
+class AlertKind(NamedTuple):
+    #: The value of `Alarm.kind`, which users see in `/status` and in the webhook.
+    name: str
+    #: The condition that raises the alert, as the manual states it.
+    condition: str
+
+    def build_alert(
+        self,
+        count: int,
+        headline: str,
+        details: str = "",
+        *,
+        work_type: str = "",
+        waited_ms: int = 0,
+        reasons: tuple[Reason, ...] = (),
+    ) -> Alarm:
+        """Build an alert. `details` must start with the punctuation that separates it from the headline."""
+        return Alarm.of(self.name, count, headline, details, work_type=work_type, waited_ms=waited_ms, reasons=reasons)

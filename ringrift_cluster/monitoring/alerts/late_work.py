@@ -8,7 +8,7 @@ from itertools import islice
 
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.current import MAX_EXPLAINED
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm
@@ -26,6 +26,9 @@ def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
     reasons = SchedulingExplainer(state)
     alerts = (*_find_stalled_work_alerts(state, reasons), *_find_starved_config_alerts(state, reasons))
     return () if state.cluster.paused else (*alerts, *_find_missing_program_alerts(state))
+
+
+NO_PROGRAM = AlertKind("no_program", "No node has, or can build, the program of a job template.")
 
 
 def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
@@ -48,7 +51,7 @@ def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
         name, reason = unrunnable[0]
         noun = "template" if len(unrunnable) == 1 else "templates"
         text = f"{len(unrunnable)} job {noun} cannot run on any node, starting with {name}"
-        yield Alarm.of("no_program", len(unrunnable), text, f": {reason}")
+        yield NO_PROGRAM.build_alert(len(unrunnable), text, f": {reason}")
 
 
 def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
@@ -72,6 +75,9 @@ def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> lis
     ]
 
 
+STARVED = AlertKind("starved", "A config's work has waited for a long time while other configs run work of that type.")
+
+
 def _find_starved_config_alerts(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.count_live_jobs_by_type()
@@ -88,8 +94,7 @@ def _find_starved_config_alerts(state: State, reasons: SchedulingExplainer) -> I
             f"{waited_ms // 60_000} min, for {spec.work_type} of {spec.config or 'no config'}"
         )
         explanation = reasons.explain_item(item)
-        yield Alarm.of(
-            "starved",
+        yield STARVED.build_alert(
             len(overdue),
             text,
             f"; {item.work}: {explanation.sentence}",
@@ -118,14 +123,17 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     )
 
 
+STALLED = AlertKind("stalled", "Items of a work type have waited for `timing.alarm_after_ms`, and none is running.")
+
+
 def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"
     if reasons is None:
-        return Alarm.of("stalled", count, text, "", work_type=work_type, waited_ms=waited_ms, reasons=())
+        return STALLED.build_alert(count, text, "", work_type=work_type, waited_ms=waited_ms, reasons=())
     explanation = reasons.explain_item(item)
     details = f"; {item.work}: {explanation.sentence}"
-    return Alarm.of(
-        "stalled", count, text, details, work_type=work_type, waited_ms=waited_ms, reasons=explanation.reasons
+    return STALLED.build_alert(
+        count, text, details, work_type=work_type, waited_ms=waited_ms, reasons=explanation.reasons
     )

@@ -12,6 +12,7 @@ from functools import lru_cache
 from itertools import islice, pairwise
 
 from ringrift_cluster.diagnostics.error_lines import summarize_error
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.regressions import check_ungated_champions_for_regression
@@ -40,6 +41,12 @@ def latest_training_metrics(state: State, config: str) -> dict[str, str]:
     return next(_iterate_training_metrics(state, config), {})
 
 
+WORSE_THAN_GUESSING = AlertKind(
+    "worse_than_guessing", "The models of a config predict worse than a constant prediction."
+)
+NOT_LEARNING = AlertKind("not_learning", "The models of a config no longer improve.")
+
+
 def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
     """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
@@ -59,7 +66,7 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
             f"(loss {loss} versus {constant_loss}). The models are overfitting: increase `{window_setting}`, "
             "train for fewer steps, or lower `learning_rate`"
         )
-        yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
+        yield WORSE_THAN_GUESSING.build_alert(len(worse), text, work_type="training")
     yield from _find_champion_regression_alerts(state, enabled)
     yield from _find_collapse_alerts(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
@@ -67,7 +74,12 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
         key, reasons = stuck[0]
         text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
         other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
-        yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
+        yield NOT_LEARNING.build_alert(len(stuck), text, other_reasons, work_type="training", reasons=reasons)
+
+
+REGRESSION = AlertKind(
+    "regression", "A champion that was promoted without a gating match is clearly weaker than an earlier champion."
+)
 
 
 def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
@@ -84,7 +96,10 @@ def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[
             f"; the alert clears when a later champion is as strong as g{reference.generation}. To restore that model, "
             f"run `ringrift-node models rollback {key} g{reference.generation} --reason regression`"
         )
-        yield Alarm.of("regression", len(regressed), text, advice, work_type="training")
+        yield REGRESSION.build_alert(len(regressed), text, advice, work_type="training")
+
+
+COLLAPSE = AlertKind("collapse", "A trained model cannot play, or has clearly lost against the champion.")
 
 
 def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
@@ -101,7 +116,7 @@ def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
             f": {summarize_error(collapse.reason)}; the champion plays all games until a later model finishes a gating "
             f"match without a clear loss; see `ringrift-node models show {key} {name}`; if this recurs, {remedy}"
         )
-        yield Alarm.of("collapse", len(collapses), text, advice, work_type="training")
+        yield COLLAPSE.build_alert(len(collapses), text, advice, work_type="training")
 
 
 def _format_config_count(count: int, singular: str, plural: str) -> str:

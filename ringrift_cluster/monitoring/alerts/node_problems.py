@@ -1,17 +1,34 @@
-"""The alerts for problems that nodes report about themselves."""
+"""The alerts for problems that nodes report about themselves, and for nodes that accept no jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
 from statemachine.query_results import Alarm
+from statemachine.reasons import get_not_ready_code
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
-from statemachine.types import NodeProblemCode
+from statemachine.types import NodeProblemCode, NotReadyCode
 from statemachine.work.availability import REACHABLE
 
 #: Maximum number of further nodes that an alert names. The rest are only counted.
 MAX_NAMED = 5
+
+
+#: The condition of each code that a node can report.
+_CONDITIONS = {
+    NodeProblemCode.CERTIFICATE_EXPIRING: "The TLS certificate of a node expires within 21 days, or has expired.",
+    NodeProblemCode.TLS_FILES_INVALID: "A node cannot load its changed TLS files, or its certificate is revoked.",
+    NodeProblemCode.INSECURE_SETTINGS: (
+        "A node has a readable secret file, accepts unencrypted connections or uses a user's token."
+    ),
+    NodeProblemCode.RAFT_DISK: "The disk of a voter's Raft log is nearly full, or a snapshot cannot be written.",
+    NodeProblemCode.CHANGES_DROPPED: "A voter has dropped changes to the cluster state because of a bug.",
+    NodeProblemCode.UPLOADS_FAILING: "The uploads from one node to another have failed for at least a minute.",
+    NodeProblemCode.STORAGE_FAILING: "A node has failed to store, fetch or copy files for 5 minutes.",
+}
+NODE_PROBLEM_KINDS = {code: AlertKind(code.value, _CONDITIONS[code]) for code in NodeProblemCode}
 
 
 def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
@@ -26,7 +43,7 @@ def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
         first_node, *other_nodes = texts_by_node
         # The webhook receives only the headline, so the headline includes the advice.
         headline = f"node {first_node}: {'; '.join(texts_by_node[first_node])}{_format_other_nodes(other_nodes)}"
-        yield Alarm.of(code.value, len(texts_by_node), headline)
+        yield NODE_PROBLEM_KINDS[code].build_alert(len(texts_by_node), headline)
 
 
 def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
@@ -41,3 +58,24 @@ def _format_other_nodes(nodes: list[str]) -> str:
         return ""
     remainder = f" and {len(nodes) - MAX_NAMED} more" if len(nodes) > MAX_NAMED else ""
     return f" (also affected: {', '.join(nodes[:MAX_NAMED])}{remainder})"
+
+
+NOT_READY = AlertKind("not_ready", "Reachable nodes do not accept jobs, for example because of low disk space.")
+
+
+def find_unready_node_alerts(state: State) -> Iterator[Alarm]:
+    """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
+    peers = [state.peers[name] for name in sorted(state.index.not_ready)]
+    unready = [peer for peer in peers if peer.status in REACHABLE and not _is_node_intentionally_unready(peer)]
+    if unready:
+        first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
+        if len(unready) > MAX_EXPLAINED:
+            others.append(f"and {len(unready) - MAX_EXPLAINED} more")
+        subject = "node is" if len(unready) == 1 else "nodes are"
+        text = f"{len(unready)} {subject} not accepting jobs: {first}"
+        yield NOT_READY.build_alert(len(unready), text, "".join(f"; {other}" for other in others))
+
+
+def _is_node_intentionally_unready(peer: Peer) -> bool:
+    code = get_not_ready_code(peer)
+    return bool(peer.ephemeral) if code is NotReadyCode.PREEMPTED else code is not NotReadyCode.OTHER

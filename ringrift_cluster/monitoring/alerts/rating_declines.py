@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from ringrift_cluster.monitoring.champion_history import Periods, find_position_at
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import compute_ratings_relative_to
@@ -74,6 +75,11 @@ def _find_latest_measured_champion(results: ConfigResults, periods: Periods) -> 
     return ""
 
 
+STRENGTH_FALLING = AlertKind(
+    "strength_falling", "A champion is clearly weaker than an earlier champion of the last 24 hours."
+)
+
+
 def build_decline_alerts(declines: Iterable[RatingDecline | None]) -> tuple[Alarm, ...]:
     """Return one alert that names the largest decline of all configs, or no alert."""
     found_declines = [decline for decline in declines if decline is not None]
@@ -86,4 +92,4 @@ def build_decline_alerts(declines: Iterable[RatingDecline | None]) -> tuple[Alar
     )
     compare = f"compare the models with `ringrift-node elo {config}`"
     advice = f"; {compare}, and restore an earlier champion with `ringrift-node models rollback`"
-    return (Alarm.of("strength_falling", len(found_declines), text, advice),)
+    return (STRENGTH_FALLING.build_alert(len(found_declines), text, advice),)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.artifacts import last_copies
 from statemachine.nodes.rental_use import (
     HOUR_MS,
@@ -40,6 +41,11 @@ def find_rented_machine_alerts(state: State) -> Iterator[Alarm]:
     yield from _find_idle_machine_alerts(state)
 
 
+UNKNOWN_MACHINES = AlertKind(
+    "unknown_machines", "The provider lists machines under this cluster's names that are not in the inventory."
+)
+
+
 def _find_untracked_machine_alerts(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
     if names := untracked_machines(state.rentals, machines):
@@ -53,7 +59,12 @@ def _find_untracked_machine_alerts(state: State) -> Iterator[Alarm]:
             "; if no other cluster uses it and you need none of its files, "
             f"terminate it with `ringrift-node fleet terminate {names[0]}`"
         )
-        yield Alarm.of("unknown_machines", len(names), text, advice)
+        yield UNKNOWN_MACHINES.build_alert(len(names), text, advice)
+
+
+MACHINES_NOT_ENDED = AlertKind(
+    "machines_not_ended", "The provider still lists machines whose termination was requested."
+)
 
 
 def _find_overdue_termination_alerts(state: State) -> Iterator[Alarm]:
@@ -74,7 +85,12 @@ def _find_overdue_termination_alerts(state: State) -> Iterator[Alarm]:
             f"{waited_ms // 60_000} min: run `ringrift-node fleet scaling` to see why"
         )
         advice = "; terminate such machines at the provider"
-        yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
+        yield MACHINES_NOT_ENDED.build_alert(len(overdue), text, advice, waited_ms=waited_ms)
+
+
+MACHINES_WITHOUT_NODE = AlertKind(
+    "machines_without_node", "Rented machines of a type did not join the cluster, so the type is suspended."
+)
 
 
 def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
@@ -94,7 +110,12 @@ def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
             f"{remedy}, "
             f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
         )
-        yield Alarm.of("machines_without_node", len(machine_types), text)
+        yield MACHINES_WITHOUT_NODE.build_alert(len(machine_types), text)
+
+
+HELD_PILOTS = AlertKind(
+    "held_pilots", "Pilots are held in the queue of a batch scheduler, and need a person to release them."
+)
 
 
 def _find_held_pilot_alerts(state: State) -> Iterator[Alarm]:
@@ -113,7 +134,12 @@ def _find_held_pilot_alerts(state: State) -> Iterator[Alarm]:
             f"{waited_ms // 60_000} min ({reason})"
         )
         advice = f"; have it released, or replace it with `ringrift-node fleet terminate {name}`"
-        yield Alarm.of("held_pilots", len(overdue), text, advice, waited_ms=waited_ms)
+        yield HELD_PILOTS.build_alert(len(overdue), text, advice, waited_ms=waited_ms)
+
+
+UNSUITABLE_MACHINES = AlertKind(
+    "unsuitable_machines", "Rented machines of one type did not run the work for which they were rented."
+)
 
 
 def _find_unsuitable_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
@@ -128,7 +154,7 @@ def _find_unsuitable_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
             f"`ringrift-node fleet scaling --retry {next(iter(descriptions))}`"
         )
         findings = "; ".join(descriptions.values())
-        yield Alarm.of("unsuitable_machines", len(descriptions), text, f"; {findings}; {advice}")
+        yield UNSUITABLE_MACHINES.build_alert(len(descriptions), text, f"; {findings}; {advice}")
 
 
 def describe_unsuitable_machine_types(rentals: Rentals) -> dict[str, str]:
@@ -169,6 +195,9 @@ def _describe_resources_below_advertised(record: MachineTypeRecord) -> str:
     return "; ".join(shortfalls) or f"free disk space: {reported.disk_bytes >> 20} MiB reported"
 
 
+IDLE_MACHINES = AlertKind("idle_machines", "Paid rented machines have run no job for an hour.")
+
+
 def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
     """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
     idle = []
@@ -197,7 +226,7 @@ def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
         f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
         f"unused the longest with `ringrift-node fleet terminate {name}`"
     )
-    yield Alarm.of("idle_machines", len(idle), text, advice, waited_ms=waited_ms)
+    yield IDLE_MACHINES.build_alert(len(idle), text, advice, waited_ms=waited_ms)
 
 
 def _is_machine_awaiting_scale_down(

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts import current, idle_gpus
+from ringrift_cluster.monitoring.alerts import current
 from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
+from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.game_defects import find_game_defect_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
@@ -21,7 +22,7 @@ def collect_active_alerts(state: State) -> tuple[Alarm, ...]:
         *find_failed_start_alerts(state),
         *current.find_state_alerts(state),
         *find_game_defect_alerts(state),
-        *idle_gpus.find_idle_gpu_alerts(state),
+        *find_idle_gpu_alerts(state),
     )
 
 

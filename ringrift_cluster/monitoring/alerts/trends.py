@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from statistics import linear_regression
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.query_results import Alarm
 
 #: Trends are computed from means over `STEP_MIN` within the last `WINDOW_MIN`.
@@ -48,10 +49,14 @@ def find_trend_alerts(recent: Series, latest: Mapping[str, float] | None = None)
     )
 
 
+DISK_FILLING = AlertKind("disk_filling", "A node's disk will be full within hours at the current rate.")
+MEMORY_FILLING = AlertKind("memory_filling", "A node's memory will be exhausted within hours at the current rate.")
+
+
 def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]) -> Iterator[Alarm]:
     for metric, kind, advice in (
-        ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
-        ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
+        ("disk_free", DISK_FILLING, "free up disk space, or the node will stop accepting jobs"),
+        ("memory_free", MEMORY_FILLING, "a process on that node may be leaking memory"),
     ):
         forecasts: dict[str, tuple[float, float]] = {}
         for name, values in recent.items():
@@ -73,7 +78,10 @@ def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]
                 f"the {resource} of {soonest_node} will be full in {max(hours, 0.1):.1f} h at the current rate "
                 f"({free_bytes / GIB:.0f} GiB free)"
             )
-            yield Alarm.of(kind, len(forecasts), text, f"; {advice}{other_nodes_note}")
+            yield kind.build_alert(len(forecasts), text, f"; {advice}{other_nodes_note}")
+
+
+QUEUE_GROWING = AlertKind("queue_growing", "The number of pending work items keeps growing.")
 
 
 def _find_queue_growth_alerts(pending: Sequence[float | None]) -> Iterator[Alarm]:
@@ -88,4 +96,4 @@ def _find_queue_growth_alerts(pending: Sequence[float | None]) -> Iterator[Alarm
             f"the work queue keeps growing: the average number of pending items rose from {first:.0f} to {last:.0f} "
             f"in {WINDOW_MIN // 60} h"
         )
-        yield Alarm.of("queue_growing", round(last), text, "; add machines or submit less work")
+        yield QUEUE_GROWING.build_alert(round(last), text, "; add machines or submit less work")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, pairwise
 
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
@@ -65,6 +66,11 @@ def _is_node_in_service(state: State, node: str) -> bool:
     return peer is not None and not peer.left and not peer.draining
 
 
+EXCLUDED_NODES = AlertKind(
+    "excluded_nodes", "A node was excluded from a test, because its results or crashes deviate from other nodes."
+)
+
+
 def _find_excluded_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     exclusions = []
     for test in tests:
@@ -83,7 +89,12 @@ def _find_excluded_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iter
             f"; check the node, or run `ringrift-node nodes drain {latest.node}`; to discard its other games too, run "
             f"`ringrift-node matches void --node {latest.node} --reason TEXT`"
         )
-        yield Alarm.of("excluded_nodes", len(nodes), text, advice)
+        yield EXCLUDED_NODES.build_alert(len(nodes), text, advice)
+
+
+NODES_FAILING_TESTS = AlertKind(
+    "nodes_failing_tests", "The jobs of a test keep failing on a node, but succeed on other nodes."
+)
 
 
 def _find_failing_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
@@ -103,7 +114,12 @@ def _find_failing_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Itera
             f"; the last {latest.count} jobs of test {get_test_name(test)} on {latest.node} failed: {latest.error}; "
             f"check the node, or run `ringrift-node nodes drain {latest.node}`"
         )
-        yield Alarm.of("nodes_failing_tests", len(nodes), text, details)
+        yield NODES_FAILING_TESTS.build_alert(len(nodes), text, details)
+
+
+POSTPONED_VERDICTS = AlertKind(
+    "postponed_verdicts", "A test needs games from another node, or two nodes disagree and cannot be told apart."
+)
 
 
 def _find_postponed_verdict_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
@@ -124,12 +140,17 @@ def _find_postponed_verdict_alerts(state: State, tests: list[TwoPlayerTest]) -> 
     if hold.kind is HoldKind.CONFLICTING_NODES:
         text = f"{' and '.join(hold.nodes)} cannot be told apart, so {text}"
         advice = "; add a third node, or find the faulty node, drain it and void its matches"
-    yield Alarm.of("postponed_verdicts", len(holds), text, advice)
+    yield POSTPONED_VERDICTS.build_alert(len(holds), text, advice)
 
 
 def _has_recent_match(state: State, test: TwoPlayerTest) -> bool:
     latest = next(reversed(state.index.test_matches.get(get_test_name(test), {}).values()), None)
     return latest is not None and latest.at_ms > state.now_ms - LONG_HOLD_MS
+
+
+CRASHING_PLAYERS = AlertKind(
+    "crashing_players", "Players crash or lose on time in at least 1 % of the games of a test."
+)
 
 
 def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
@@ -147,7 +168,12 @@ def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> It
     if affected:
         test, fault_count, games = affected[0]
         text = f"test {get_test_name(test)} has {fault_count} crashes and time losses in {games} games"
-        yield Alarm.of("crashing_players", len(affected), text, f"; see {_format_show_command(test)}")
+        yield CRASHING_PLAYERS.build_alert(len(affected), text, f"; see {_format_show_command(test)}")
+
+
+EXHAUSTED_BOOKS = AlertKind(
+    "exhausted_books", "A gating match ended undecided, because its deterministic games had used every opening."
+)
 
 
 def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
@@ -161,7 +187,12 @@ def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
         if test.status is GauntletStatus.INCONCLUSIVE and get_test_reason_code(test) is ReasonCode.BOOK_EXHAUSTED:
             notes.append(f"gating match {test.spec.gauntlet} of {config} is {get_test_reason(test)}")
     if notes:
-        yield Alarm.of("exhausted_books", len(notes), notes[0])
+        yield EXHAUSTED_BOOKS.build_alert(len(notes), notes[0])
+
+
+WITHDRAWN_VERDICTS = AlertKind(
+    "withdrawn_verdicts", "A promotion or rollback was based on games that have since been voided."
+)
 
 
 def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
@@ -188,7 +219,7 @@ def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
         f"tests start {spec.config} {players}`, and use "
         "`ringrift-node models rollback` if needed"
     )
-    yield Alarm.of("withdrawn_verdicts", len(gauntlets), text, advice)
+    yield WITHDRAWN_VERDICTS.build_alert(len(gauntlets), text, advice)
 
 
 def _has_changed_champion(state: State, gauntlet: Gauntlet) -> bool:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import httpx
 
 from executors.backoff import Backoff
-from ringrift_cluster.monitoring.alerts import failed_work
+from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
@@ -41,7 +41,7 @@ class TrackedAlert:
 
 def format_alert_name(alert: Alarm) -> str:
     """Return the name under which an alert is sent. All alerts about failed work items share one name."""
-    return f"{alert.kind}/{alert.work_type}" if alert.work_type and alert.kind != failed_work.KIND else alert.kind
+    return f"{alert.kind}/{alert.work_type}" if alert.work_type and alert.kind != DEAD_LETTERS.name else alert.kind
 
 
 class AlertNotifier:

@@ -9,9 +9,9 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.routes.metrics import build_process_metric
-from ringrift_cluster.monitoring.alerts.kinds import ALERT_KINDS
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.event_kinds import KINDS
+from tests.docs.reference.alert_kinds import list_alert_kinds
 from tests.docs.reference.markdown import code, paragraph, table
 from tests.docs.reference.sample_node import responses
 
@@ -42,7 +42,7 @@ def alerts_page() -> Iterator[str]:
     )
     yield "## Built-in alerts"
     yield "`ringrift-node status`, the dashboard and the webhook report these alerts. They do not need Prometheus."
-    yield table(("Kind", "Condition"), ((code(kind), text) for kind, text in sorted(ALERT_KINDS.items())))
+    yield table(("Kind", "Condition"), ((code(kind), text) for kind, text in list_alert_kinds()))
     yield "## Prometheus alerts"
     yield "The rules are in `deploy/prometheus/rules.yml`."
     groups = yaml.safe_load((files("ringrift_cluster") / "deploy/prometheus/rules.yml").read_text())["groups"]

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
-from ringrift_cluster.monitoring.alerts.kinds import ALERT_KINDS
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from statemachine.settings.cluster import Timing
 from tests.docs.reference import DIRECTORY, PAGES, render
+from tests.docs.reference.alert_kinds import list_alert_kinds
 from tests.docs.reference.api_types import api_types
 from tests.docs.reference.markdown import MissingDescriptionError, docstring, table
 from tests.docs.reference.sample_node import responses
@@ -51,8 +51,11 @@ def test_the_rest_reference_describes_every_type_of_the_openapi_document() -> No
 
 
 def test_every_alert_kind_is_described(source: str) -> None:
-    assert set(re.findall(r'Alarm\.of\(\s*"(\w+)"', source)) - ALERT_KINDS.keys() == set()
-    assert [kind for kind in ALERT_KINDS if source.count(f'"{kind}"') < 2] == []
+    names = [kind.name for kind in list_alert_kinds()]
+    assert len(names) == len(set(names))
+    assert source.count("Alarm.of(") == 1, "only `AlertKind.build_alert` builds an alert"
+    constants = re.findall(r"^(\w+) = AlertKind\(", source, flags=re.MULTILINE)
+    assert [name for name in constants if len(re.findall(rf"\b{name}\b", source)) < 2] == []
 
 
 def test_every_metric_of_a_node_part_is_described(source: str) -> None:

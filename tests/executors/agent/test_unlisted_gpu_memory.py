@@ -18,7 +18,7 @@ from executors.agent.runner import job_runner
 from executors.machine.gpu import memory_use
 from executors.machine.gpu.memory_tracker import LEAK_FAULT_S, SETTLE_S
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
-from ringrift_cluster.monitoring.alerts.gpu_faults import find_gpu_fault_alerts
+from ringrift_cluster.monitoring.alerts.gpus import find_gpu_fault_alerts
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Limits

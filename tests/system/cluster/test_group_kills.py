@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from executors.process import memory_samples, oom_kills, shim
-from ringrift_cluster.monitoring.alerts.failed_work import KIND
+from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import Timing
@@ -101,7 +101,9 @@ def test_only_the_job_that_fills_the_container_uses_up_its_attempts(cluster: Tes
     assert list_error_classes("hungry") == ["infrastructure", "oom", "oom", "oom", "oom"]
     assert list_error_classes("innocent") == ["infrastructure"] * 5
     assert read_item(voter, "hungry")["status"] == "failed"
-    (alert,) = wait_until(lambda: [alert for alert in voter.get("/status")["alarms"] if alert["kind"] == KIND])
+    (alert,) = wait_until(
+        lambda: [alert for alert in voter.get("/status")["alarms"] if alert["kind"] == DEAD_LETTERS.name]
+    )
     assert alert["work"] == "hungry"
     assert mentions(alert["sentence"], LIMIT_BYTES // MIB)
     wait_until(lambda: read_item(voter, "innocent")["status"] == "running", "the other item to run again")

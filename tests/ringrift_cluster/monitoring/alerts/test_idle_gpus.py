@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.idle_gpus import find_idle_gpu_alerts
+from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.feature_levels import IDLE_GPU_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Needs
