@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 _TYPES = "ringrift_cluster.protocol"
 #: The module that defined the request, query and response types in release 0.2.0.
 _BODIES = "ringrift_cluster.api.types"
+#: The released packages that no longer exist.
+_PACKAGES = (_BODIES, "ringrift_cluster.autoscaler")
 
 #: Modules that moved as a whole. The old name is the same module object, so `import *` and assignments work too.
 MOVED = {
@@ -38,6 +40,9 @@ MOVED = {
     "executors.workloads.onnx_graph": "executors.workloads.nn.onnx_graph",
     "executors.workloads.optimizer": "executors.workloads.nn.optimizer",
     "executors.workloads.window": "executors.workloads.nn.dataset",
+    # Users' copies of the Slurm provider import these two.
+    "ringrift_cluster.autoscaler.sbatch_options": "ringrift_cluster.extensions.autoscaler.sbatch_options",
+    "ringrift_cluster.autoscaler.slurm_reasons": "ringrift_cluster.extensions.autoscaler.slurm_reasons",
 }
 
 #: Maps each released module to the modules that now define its names. Other API modules map to `_TYPES` by name.
@@ -54,6 +59,7 @@ CURRENT_MODULES: dict[str, tuple[str, ...]] = {
     "ringrift_cluster.api.sync": (f"{_TYPES}.artifacts",),
     "ringrift_cluster.api.views": (f"{_TYPES}.base",),
     "ringrift_cluster.api.workload": (f"{_TYPES}.trials",),
+    "ringrift_cluster.autoscaler": (),
     "ringrift_cluster.replica": ("statemachine.replica",),
     "statemachine.alarms": ("statemachine.query_results",),
     "statemachine.commands": ("statemachine.commands.gauntlets",),
@@ -97,7 +103,7 @@ class LegacyModuleFinder:
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         is_released = name in MOVED or current_module_names(name) is not None
-        return ModuleSpec(name, LegacyModuleFinder, is_package=name == _BODIES) if is_released else None  # type: ignore[arg-type]
+        return ModuleSpec(name, LegacyModuleFinder, is_package=name in _PACKAGES) if is_released else None  # type: ignore[arg-type]
 
     @staticmethod
     def create_module(spec: ModuleSpec) -> None:

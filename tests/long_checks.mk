@@ -174,7 +174,7 @@ test-old-python: $(STAMP) ## test fleet install on a machine that has only Pytho
 # The Linux build of torch, which the export needs, does not load on the simulated platform.
 test-macos: $(STAMP) ## run the CLI tests without Linux-only system calls
 	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects \
-		--ignore tests/ringrift_cluster/cli/commands/test_export_model.py
+		--ignore tests/ringrift_cluster/extensions/learner/test_export_model.py
 
 test-lowest-versions: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pyspiel
 
-from executors.engines import openspiel_rules
+from executors.game_rules import openspiel_rules
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import State
 from executors.workloads.games.openspiel import OpenSpielGame

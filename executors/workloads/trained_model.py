@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from executors.engines.openspiel_rules import MAX_PLIES
+from executors.game_rules.openspiel_rules import MAX_PLIES
 from executors.workloads import games, players
 from executors.workloads.evaluator import Evaluator, Network
 from executors.workloads.games.base import AnyGame, State

@@ -24,6 +24,8 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.paths import ALIASES, describe_removed_route_replacement
+from ringrift_cluster.extensions.searches import routes as search_routes
+from ringrift_cluster.extensions.ssh_hosts import routes as ssh_host_routes
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem, StreamInterrupted
 from statemachine.errors import Code
 
@@ -83,6 +85,8 @@ ROUTERS = (
         for router in vars(import_module(f"{route_files.__name__}.{module.name}")).values()
         if isinstance(router, APIRouter)
     ),
+    search_routes.router,
+    ssh_host_routes.router,
     document_router,
 )
 

@@ -31,9 +31,9 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
-from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
+from ringrift_cluster.extensions.autoscaler.policy import ScalingDecision
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache

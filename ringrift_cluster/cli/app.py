@@ -87,7 +87,8 @@ class RootCommandGroup(Group):
         if (module, attribute) == EMPTY_GROUP:
             target = Group(help=SUMMARIES[path])
         else:
-            target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
+            package = "" if module.startswith("ringrift_cluster.") else "ringrift_cluster.cli.commands."
+            target = getattr(import_module(package + module), attribute)
         command = target if isinstance(target, click.Command) else Command(path.split()[-1], target)
         self._add_aliases_and_default(command, path)
         return _copy_as_hidden_command(command) if path in HIDDEN_COMMANDS else command

@@ -46,11 +46,15 @@ COMMANDS = {
         "tournament": ("Run tournaments among several players.", "tournaments", "app"),
         "matches": ("List rated match results, or void incorrect ones.", "matches", "app"),
         "branch": ("Run training experiments that fork a config.", "branches", "app"),
-        "search": ("Tune the parameters of a program with CMA-ES.", "searches", "app"),
+        "search": (
+            "Tune the parameters of a program with CMA-ES.",
+            "ringrift_cluster.extensions.searches.commands",
+            "app",
+        ),
     },
     "Operate the cluster": {
         "nodes": ("List, drain, restart and retire nodes and their GPUs.", "nodes", "app"),
-        "fleet": ("Create a cluster over SSH; add and update machines.", "fleet.group", "app"),
+        "fleet": ("Create a cluster over SSH; add and update machines.", "fleet", "app"),
         "cluster": ("Manage backups, voters, tokens and certificates; show costs.", *EMPTY_GROUP),
         "settings": ("Show and change cluster settings.", "settings", "app"),
         "artifacts": ("Manage stored game and model files and their copies.", "artifacts", "app"),
@@ -62,8 +66,8 @@ COMMANDS = {
 #: Maps a path to (module, attribute). The help of a group lists these after the commands that its module defines.
 SUBCOMMANDS = {
     "configs show": ("pipeline", "show_pipeline_status"),
-    "configs create": ("create_game", "create_config"),
-    "configs copy": ("create_game", "copy_config"),
+    "configs create": ("ringrift_cluster.extensions.learner.create_config", "create_config"),
+    "configs copy": ("ringrift_cluster.extensions.learner.create_config", "copy_config"),
     "configs pause": ("pause", "pause_config"),
     "configs resume": ("pause", "resume_config"),
     "configs schedule": ("schedule", "show_work_distribution"),
@@ -74,7 +78,7 @@ SUBCOMMANDS = {
     "jobs dismiss": ("dismiss", "dismiss_failures"),
     "jobs rerun": ("rerun.command", "rerun_job"),
     "jobs retry": ("job_actions", "retry_job"),
-    "tournament ssh": ("ssh_tournaments", "app"),
+    "tournament ssh": ("ringrift_cluster.extensions.ssh_hosts.commands", "app"),
     "nodes drain": ("nodes", "drain_node"),
     "nodes undrain": ("nodes", "undrain_node"),
     "nodes restart": ("cluster", "restart_node"),

@@ -23,9 +23,7 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
 from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
 from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
-from ringrift_cluster.controllers.experiments.heuristics import start_ab_tests_of_new_weights
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
-from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
 from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
@@ -39,6 +37,8 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.sizing import resize_configs
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
+from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
+from ringrift_cluster.extensions.searches.heuristics import start_ab_tests_of_new_weights
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import TaskReport, supervise

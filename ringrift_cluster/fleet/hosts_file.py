@@ -14,10 +14,10 @@ from typing import Any
 
 import yaml
 
-from executors.drivers.ssh.address import PORT, parse_login, split_address
 from executors.text import files as text_files
 from ringrift_cluster.config import prices
 from ringrift_cluster.config.members import NODE_ID
+from ringrift_cluster.config.ssh_addresses import PORT, parse_login, split_address
 from ringrift_cluster.fleet import inventory
 from statemachine.settings import Machine
 

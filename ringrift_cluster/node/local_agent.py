@@ -22,7 +22,6 @@ from executors.agent.interactive.play import PlayEnginePool
 from executors.agent.interactive.show import GameDisplayError, GameViewCache
 from executors.agent.options import AgentOptions
 from executors.agent.resources import NodeIdentity, open_node_resources
-from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
 from executors.engines.protocol import EngineResponseError, Turn
@@ -37,6 +36,7 @@ from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
 from ringrift_cluster.node.disk_space import build_disk_floor, free_space_without_cluster, open_artifact_store
 from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
 from ringrift_cluster.protocol.status import AgentStatus

@@ -26,12 +26,12 @@ from executors.jobs.logs import JobLogReader
 from executors.storage import paced_writes
 from ringrift_cluster.api.context import InterNodeConnections, NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
-from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
-from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import build_accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.controllers.manager import ControllerManager
+from ringrift_cluster.extensions.autoscaler.execution import AutoscalerNodeSettings
+from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet.inventory import format_voter_entries
 from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning, rejoin

@@ -20,14 +20,14 @@ from typing import Any
 import httpx
 
 from executors.agent.heartbeat_sender import AgentRefused
-from executors.agent.ssh_gateway import Gateway
 from executors.agent.state_db import StateDbError
 from executors.storage.disk_errors import find_underlying_disk_error
 from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.server import create_http_server
-from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_connections_to_open_file_limit
 from ringrift_cluster.connections.voters import VoterConnection
+from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
+from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, BlockedLoopDetector, NodeShutdown

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from executors.engines import python_game_check
-from executors.engines.python_game_check import FULL, SUMMARY, GameReport
+from executors.game_rules import python_game_check
+from executors.game_rules.python_game_check import FULL, SUMMARY, GameReport
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError

@@ -12,8 +12,8 @@ from pathlib import Path
 from statistics import mean
 from typing import NamedTuple
 
-from executors.engines.openspiel_rules import measure_game_properties
-from ringrift_cluster.config import openspiel_settings
+from executors.game_rules.openspiel_rules import measure_game_properties
+from ringrift_cluster.extensions.learner import openspiel_settings
 from statemachine.feature_levels import INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 

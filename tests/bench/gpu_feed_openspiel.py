@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from executors.engines import openspiel_rules
+from executors.game_rules import openspiel_rules
 from executors.workloads import games
 from executors.workloads.search_processes import count_processes_for_cores
-from ringrift_cluster.config import openspiel_settings
+from ringrift_cluster.extensions.learner import openspiel_settings
 from tests.bench import gpu_feed_job
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, busy_share, replay_shared_job

@@ -19,7 +19,7 @@ from executors.game_records import counting, duplicates
 from executors.jobs import search_messages
 from executors.results import outcome
 from executors.text import files as text_files
-from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
+from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
 from ringrift_cluster.projects import manifest
 from statemachine.errors import UNDECODABLE
 from statemachine.settings.templates import Template

@@ -26,10 +26,13 @@ PATTERN_METHODS = frozenset({"match", "fullmatch", "search"})
 #: The expressions that look like a violation, with the reason why they are none.
 ALLOWED = {
     ("executors/agent/project_builds.py", "abort_reason == _TIMED_OUT"): "a value within one function",
-    ("ringrift_cluster/autoscaler/slurm_reasons.py", "_IMPOSSIBLE_REQUESTS.fullmatch(reason)"): "a code of Slurm",
-    ("ringrift_cluster/autoscaler/slurm_reasons.py", "_DOUBTFUL_WAITS.fullmatch(reason)"): "a code of Slurm",
-    ("ringrift_cluster/cli/commands/export_model.py", "_MISSING_MODULE.match(reason)"): "the output of a program",
-    ("ringrift_cluster/cli/commands/export_model.py", "'built-in format' in reason"): "the output of a program",
+    (
+        "ringrift_cluster/extensions/autoscaler/slurm_reasons.py",
+        "_IMPOSSIBLE_REQUESTS.fullmatch(reason)",
+    ): "a code of Slurm",
+    ("ringrift_cluster/extensions/autoscaler/slurm_reasons.py", "_DOUBTFUL_WAITS.fullmatch(reason)"): "a code of Slurm",
+    ("ringrift_cluster/extensions/learner/export_model.py", "_MISSING_MODULE.match(reason)"): "the output of a program",
+    ("ringrift_cluster/extensions/learner/export_model.py", "'built-in format' in reason"): "the output of a program",
     ("ringrift_cluster/cli/core/context.py", "'--after' not in note"): "avoids printing a hint twice",
     ("ringrift_cluster/raft/membership.py", "response.reason == 'other_log'"): "a code of the Raft protocol",
     ("ringrift_cluster/raft/membership.py", "response.reason == 'removed'"): "a code of the Raft protocol",

@@ -14,11 +14,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from executors.engines.openspiel_rules import OpenSpielGameProperties
+from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from executors.machine import host
 from executors.machine.gpu.nvml import NvmlScanner
 from executors.machine.host import GIB
-from ringrift_cluster.config import openspiel_settings, settings_profiles
+from ringrift_cluster.config import settings_profiles
+from ringrift_cluster.extensions.learner import openspiel_settings
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.work import CancelWork

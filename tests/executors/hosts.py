@@ -14,11 +14,11 @@ import httpx
 
 from executors.agent.options import AgentOptions
 from executors.agent.reconcile import LocalJobPhase
-from executors.agent.ssh_gateway import Gateway, SshOptions
-from executors.drivers.ssh.login import SshTarget
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage.store import BlobStore
+from ringrift_cluster.extensions.ssh_client.login import SshTarget
+from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
 from statemachine import settings
 from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL

@@ -164,7 +164,7 @@ def passes_ssh_host_tests(host_python: Path) -> bool:
     environment = {**os.environ, "RINGRIFT_TEST_HOST_PYTHON": str(host_python)}
     command = [sys.executable, "-m", "pytest", "-q", "-k", "openssh"]
     selections = (
-        ["tests/executors/drivers/ssh/test_driver.py"],
+        ["tests/ringrift_cluster/extensions/ssh_hosts/test_driver.py"],
         ["--long", "test-slow", "tests/executors/agent/test_stop_target.py"],
     )
     runs = [subprocess.run([*command, *tests], cwd=ROOT, env=environment, check=False) for tests in selections]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from executors.engines.openspiel_defects import find_defect
+from executors.game_rules.openspiel_defects import find_defect
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.boards import CONFIGS, board
 from executors.workloads.games.dropk import DropK

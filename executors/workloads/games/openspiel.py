@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from executors.engines import openspiel_defects, openspiel_rules
+from executors.game_rules import openspiel_defects, openspiel_rules
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import Array, State, Symmetry
 from executors.workloads.games.symmetries import discover_symmetries

@@ -11,8 +11,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from executors.engines.appearance import Appearance, Color
-from executors.engines.openspiel_strings import parse_game_string
 from executors.engines.positions import EMPTY, Position
+from executors.game_rules.openspiel_strings import parse_game_string
 from executors.workloads.games.base import Array
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.games.winning_cells import Cell, find_chain, find_lines, find_stones

@@ -10,8 +10,8 @@ from typing import Protocol
 
 import numpy as np
 
-from executors.engines.openspiel_defects import BoardLayout
-from executors.engines.openspiel_rules import MAX_PLIES
+from executors.game_rules.openspiel_defects import BoardLayout
+from executors.game_rules.openspiel_rules import MAX_PLIES
 from executors.workloads.games.base import Array, Game, S, Symmetry
 
 #: Number of random games. Large boards get fewer, because each of their games tests more moves.

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from executors.engines import openspiel_rules
+from executors.game_rules import openspiel_rules
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.gtp.board import PASS, Board, Move, Search, format_margin
 from executors.workloads.gtp.protocol import (

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from executors.engines.openspiel_defects import BoardLayout
+from executors.game_rules.openspiel_defects import BoardLayout
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.nn.final_board import FinalBoardHead
 from executors.workloads.nn.layers import Block, Convolution, ResidualNet, zero_outputs

@@ -7,9 +7,9 @@ from collections.abc import Collection
 
 from executors.jobs.templates import used_parameter_names
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission.search_inputs import list_unused_names
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
-from ringrift_cluster.monitoring.game_defects import list_game_defects
+from ringrift_cluster.extensions.learner.game_defects import list_game_defects
+from ringrift_cluster.extensions.searches.inputs import list_unused_names
 from ringrift_cluster.protocol.setting_fields import PARAMS, list_stage_paths
 from statemachine import queries
 from statemachine.schema.work import LIVE_WORK, WorkStatus

@@ -25,7 +25,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
-from ringrift_cluster.monitoring.game_defects import list_game_defects
+from ringrift_cluster.extensions.learner.game_defects import list_game_defects
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,

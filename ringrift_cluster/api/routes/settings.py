@@ -8,7 +8,6 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Raw
 
-from executors.drivers.ssh.address import parse_host_address
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
@@ -20,6 +19,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.config.prices import normalize_machine_price
+from ringrift_cluster.config.ssh_addresses import parse_host_address
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View

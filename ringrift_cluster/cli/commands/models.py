@@ -13,7 +13,6 @@ from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
-from ringrift_cluster.cli.commands.export_model import export_model
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -38,6 +37,7 @@ from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
+from ringrift_cluster.extensions.learner.export_model import export_model
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest

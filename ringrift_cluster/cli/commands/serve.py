@@ -101,7 +101,7 @@ def run_demo_cluster(
     Exit codes: 0 if the demo was stopped or reached --until-promotions; 1 if it did not reach them in time; 2 if it
     could not start.
     """
-    from ringrift_cluster.demo import DemoOptions, run_demo
+    from ringrift_cluster.extensions.demo import DemoOptions, run_demo
 
     options = DemoOptions(
         data_dir=data_dir,

@@ -25,8 +25,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from executors.text import decoder_errors, files
-from ringrift_cluster.autoscaler.sbatch_options import SbatchOptionError, derive_requested_resources
-from ringrift_cluster.autoscaler.slurm_reasons import classify_pending_job
+from ringrift_cluster.extensions.autoscaler.sbatch_options import SbatchOptionError, derive_requested_resources
+from ringrift_cluster.extensions.autoscaler.slurm_reasons import classify_pending_job
 from statemachine.nodes.rentals import STEM
 
 USAGE = "usage: python -m ringrift_cluster.deploy.providers.slurm CONFIG_FILE types|list|create|destroy"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.extensions.autoscaler import alerts as rented_machines
 from ringrift_cluster.monitoring.alerts import (
     champions,
     copies,
@@ -12,7 +13,6 @@ from ringrift_cluster.monitoring.alerts import (
     learning,
     node_problems,
     orphans,
-    rented_machines,
     training_states,
     verdicts,
 )

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.extensions.learner.game_defects import find_game_defect_alerts
 from ringrift_cluster.monitoring.alerts import current
 from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
 from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
-from ringrift_cluster.monitoring.game_defects import find_game_defect_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State

@@ -24,7 +24,6 @@ from msgspec import Struct
 from prometheus_client.parser import text_string_to_metric_families
 
 import executors.workloads
-from executors.agent.ssh_gateway import Gateway
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
@@ -32,11 +31,12 @@ from executors.storage.store import BlobStore
 from ringrift_cluster import client
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import AgentStatus, NodeFileServices, NodeProcessControl, Services
-from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.connections.limits import ConnectionTracker
+from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
+from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway
 from ringrift_cluster.node.lifecycle import BlockedLoopDetector
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.security.tls import NodeTlsContexts

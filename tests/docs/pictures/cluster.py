@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.demo.cluster import DemoClusterLayout, NodeProcesses, load_or_create_cluster_layout
+from ringrift_cluster.extensions.demo.cluster import DemoClusterLayout, NodeProcesses, load_or_create_cluster_layout
 from tests.support.waiting import wait_until
 
 VOTERS = 3

@@ -17,12 +17,13 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.examples import build_example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.fleet import hosts_file, update_order
-from ringrift_cluster.fleet.workflows.create import CreatedCluster
+from ringrift_cluster.extensions.ssh_fleet import update_order
+from ringrift_cluster.extensions.ssh_fleet.commands.create import format_created_cluster
+from ringrift_cluster.extensions.ssh_fleet.workflows.create import CreatedCluster
+from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.status import Status
@@ -32,7 +33,8 @@ from statemachine.commands.work import ClaimWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.config import test_settings
-from tests.ringrift_cluster.fleet import test_hosts_file, test_update
+from tests.ringrift_cluster.extensions.ssh_fleet import test_update
+from tests.ringrift_cluster.fleet import test_hosts_file
 from tests.ringrift_cluster.projects import test_registration
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet

@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import replace
 from syrupy.assertion import SnapshotAssertion
 
-from ringrift_cluster.autoscaler.instances import ProviderInstance, explain_why_termination_is_blocked
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_mean_elo_of_runs
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance, explain_why_termination_is_blocked
 from ringrift_cluster.monitoring.alerts import trends
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.rating_declines import RatingDecline, build_decline_alerts
@@ -24,12 +24,12 @@ from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings import Controller, Rental, Rentals
 from statemachine.types import Beat, Needs, VoterInfo
-from tests.ringrift_cluster.autoscaler import test_instances as instances
-from tests.ringrift_cluster.autoscaler import test_policy as policy
-from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Site
 from tests.ringrift_cluster.controllers.experiments.test_branch_results import branch, family, read
 from tests.ringrift_cluster.controllers.experiments.test_population_rules import INVALID_RANGES
 from tests.ringrift_cluster.diagnostics.test_why import placed
+from tests.ringrift_cluster.extensions.autoscaler import test_instances as instances
+from tests.ringrift_cluster.extensions.autoscaler import test_policy as policy
+from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Site
 from tests.ringrift_cluster.monitoring.alerts.test_late_work import LATE_MS, late
 from tests.ringrift_cluster.monitoring.test_history import falling
 from tests.support.state_machine import (

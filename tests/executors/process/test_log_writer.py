@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from executors.drivers.ssh.remote import log_mirror
 from executors.jobs.logs import LogFollower, tail_file
 from executors.jobs.output_lines import read_output_since
 from executors.process import log_files, log_writer
 from executors.process.log_writer import LogWriter
 from executors.text.log_gaps import LogPosition, format_gap_marker
+from ringrift_cluster.extensions.ssh_hosts.remote import log_mirror
 from tests.support.job_logs import assert_log_shows_output, read_whole_log, write_log
 
 MAX_BYTES = 2_000

@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 import torch
 
-from executors.engines import openspiel_rules, positions, protocol
+from executors.engines import positions, protocol
+from executors.game_rules import openspiel_rules
 from executors.workloads import evaluation, games, init, play, recorder, selfplay, shards, show, training
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.engines import Heuristic, Random, Weights

@@ -93,7 +93,7 @@ EXPECTED = {
     "GET /relay/channel": 400,
     "POST /relay/answers/{answer_id}": 404,
     "POST /workload/try": 404,
-    # No autoscaler runs here. See tests/ringrift_cluster/autoscaler/test_runner.py.
+    # No autoscaler runs here. See tests/ringrift_cluster/extensions/autoscaler/test_runner.py.
     "GET /autoscale/recommendations": 503,
     # Membership changes need real voters. See tests/system/cluster/test_voters.py.
     "POST /admin/voters/add": 404,

@@ -7,8 +7,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
 from ringrift_cluster.scheduler.preemption import preempt_selfplay

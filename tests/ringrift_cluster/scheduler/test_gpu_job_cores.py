@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.autoscaler.offers import build_peer_facts
+from ringrift_cluster.extensions.autoscaler.offers import build_peer_facts
 from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.peers import JoinPeer

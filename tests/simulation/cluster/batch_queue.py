@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import cycle, islice
 
-from ringrift_cluster.autoscaler.instances import ProviderInstance
-from ringrift_cluster.autoscaler.provider import LaunchRequest
+from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance
+from ringrift_cluster.extensions.autoscaler.provider import LaunchRequest
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 

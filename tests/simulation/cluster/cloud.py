@@ -12,11 +12,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
-from ringrift_cluster.autoscaler.instances import ProviderInstance
-from ringrift_cluster.autoscaler.offers import MachineOffer
-from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed
-from ringrift_cluster.autoscaler.runner import Autoscaler
+from ringrift_cluster.extensions.autoscaler.execution import AutoscalerNodeSettings
+from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance
+from ringrift_cluster.extensions.autoscaler.offers import MachineOffer
+from ringrift_cluster.extensions.autoscaler.provider import LaunchRequest, ProviderFailed
+from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.security.secret_text import hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.replica import NoLeader, ReplicaError

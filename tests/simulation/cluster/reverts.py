@@ -202,17 +202,19 @@ REVERTS = {
     "offer-is-trusted": Revert(
         Rule.SPENDING,
         nodes.rent_machines_with_too_little_memory,
-        {"ringrift_cluster.autoscaler.reconcile.assess_machines": lambda *arguments: {}},
+        {"ringrift_cluster.extensions.autoscaler.reconcile.assess_machines": lambda *arguments: {}},
     ),
     "failed-pilot-stays": Revert(
-        Rule.SPENDING, nodes.submit_pilot_that_fails, {"ringrift_cluster.autoscaler.costs.BLOCKED_PILOTS": NEVER}
+        Rule.SPENDING,
+        nodes.submit_pilot_that_fails,
+        {"ringrift_cluster.extensions.autoscaler.costs.BLOCKED_PILOTS": NEVER},
     ),
     "restore-forgets-machines": Revert(
         Rule.SPENDING,
         restores.restore_backup_without_rented_machine,
         {
-            "ringrift_cluster.autoscaler.reconcile.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
-            "ringrift_cluster.autoscaler.costs.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
+            "ringrift_cluster.extensions.autoscaler.reconcile.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
+            "ringrift_cluster.extensions.autoscaler.costs.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
         },
     ),
     "stuck-node-is-chosen": Revert(
@@ -231,7 +233,7 @@ REVERTS = {
     "reclaimed-token-stays": Revert(
         Rule.LEFTOVERS,
         nodes.reclaim_rented_machine,
-        {"ringrift_cluster.autoscaler.reconcile._find_vanished_nodes": lambda *arguments: set()},
+        {"ringrift_cluster.extensions.autoscaler.reconcile._find_vanished_nodes": lambda *arguments: set()},
     ),
     "obsolete-retry-blocks-training": Revert(
         Rule.PROGRESS,
@@ -437,7 +439,7 @@ REVERTS = {
     "outage-counts-as-consent": Revert(
         Rule.FILES,
         transfers.cut_off_rented_machine_with_last_copy,
-        {"ringrift_cluster.autoscaler.instances._is_node_given_up_as_lost": _is_node_dead_or_removed},
+        {"ringrift_cluster.extensions.autoscaler.instances._is_node_given_up_as_lost": _is_node_dead_or_removed},
     ),
 }
 

@@ -210,7 +210,9 @@ def adapt_product(seed: int) -> Iterator[None]:
         # A node checks its awaited files once per step, which is longer than the interval between two real reports.
         stack.enter_context(patch("executors.agent.artifacts.awaited_files.CHECKS_PER_REPORT", 1))
         stack.enter_context(
-            patch("ringrift_cluster.autoscaler.execution.generate_secret", lambda: secrets.randbytes(32).hex())
+            patch(
+                "ringrift_cluster.extensions.autoscaler.execution.generate_secret", lambda: secrets.randbytes(32).hex()
+            )
         )
         stack.enter_context(patch.object(logging.getLogger("ringrift.scaling"), "disabled", True))
         yield

@@ -9,7 +9,7 @@ from statistics import median
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.demand import SelfplayDemand
+from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function

@@ -2,8 +2,8 @@
 
 import pytest
 
+from ringrift_cluster.extensions.autoscaler.alerts import HELD_TIMEOUT_MS, TERMINATION_TIMEOUT_MS
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
-from ringrift_cluster.monitoring.alerts.rented_machines import HELD_TIMEOUT_MS, TERMINATION_TIMEOUT_MS
 from statemachine.nodes.rentals import machine_name_prefix, matches_cluster_machine_name_format
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from executors.drivers.ssh.user_config import resolve_host_config
 from ringrift_cluster.client.defaults import DEFAULT_API
+from ringrift_cluster.extensions.ssh_client.user_config import resolve_host_config
 from tests.support.isolation.environment import take_port_violations
 from tests.support.isolation.plugin import PORT_LOG
 from tests.support.isolation.startup import port_guard

@@ -19,8 +19,8 @@ import pytest
 import ringrift_cluster
 from ringrift_cluster.client import Client, NewWork
 from ringrift_cluster.client.defaults import SavedClusterDirectory
+from ringrift_cluster.extensions.ssh_fleet.update import UpdateOutcome
 from ringrift_cluster.fleet import node_service, wheel
-from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
 from tests.support.file_jobs import FileJobs
 from tests.support.libraries import lend_libraries

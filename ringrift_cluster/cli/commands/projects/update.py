@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.projects.add import ProjectOption, register_project
-from ringrift_cluster.cli.commands.projects.game_module_update import find_game_project, update_game_project
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
@@ -22,6 +21,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client
+from ringrift_cluster.extensions.learner.game_module_update import find_game_project, update_game_project
 from ringrift_cluster.projects import code_versions, setting_changes
 from ringrift_cluster.projects import manifest as project
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound

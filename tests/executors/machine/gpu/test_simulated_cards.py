@@ -13,9 +13,9 @@ from pathlib import Path
 import pynvml
 import pytest
 
-from executors.drivers.ssh.driver import parse_nvidia_smi
-from executors.drivers.ssh.remote.server import HostServer
 from executors.machine.gpu.nvml import NvmlScanner
+from ringrift_cluster.extensions.ssh_hosts.driver import parse_nvidia_smi
+from ringrift_cluster.extensions.ssh_hosts.remote.server import HostServer
 from tests.executors.nvml import Driver
 from tests.support.gpu_cards import (
     CARDS,

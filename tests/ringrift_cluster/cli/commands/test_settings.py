@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
 from ringrift_cluster.client import Client
+from ringrift_cluster.extensions.autoscaler.runner import DISABLED_MESSAGE
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork

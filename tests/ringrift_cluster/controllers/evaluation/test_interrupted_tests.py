@@ -6,8 +6,8 @@ import pytest
 
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
-from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
 from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.artifacts.needs import models_in_running_match_plans
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact

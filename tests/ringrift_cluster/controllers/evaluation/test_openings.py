@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import find_placeholders_without_value, render_job_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.extensions.searches.heuristics import build_candidate_evaluation
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.settings import Retention

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from statemachine import queries
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, PauseConfig, ResumeConfig
@@ -39,7 +39,7 @@ def test_a_generation_limit_pauses_after_the_last_model_is_evaluated(score, cham
 
 
 def test_held_items_behind_the_item_of_a_user_are_no_demand_for_machines(monkeypatch):
-    monkeypatch.setattr("ringrift_cluster.autoscaler.demand.MAX_EXAMINED_ITEMS", 2)
+    monkeypatch.setattr("ringrift_cluster.extensions.autoscaler.demand.MAX_EXAMINED_ITEMS", 2)
     held_items = [add_work(f"selfplay-{CONFIG}-{number}") for number in range(5)]
     cluster = given(define_template(), define_game_config(), add_work("mine"))
     cluster.apply_steps(*held_items, PauseConfig(CONFIG))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ringrift_cluster.autoscaler.costs import compute_rental_costs
+from ringrift_cluster.extensions.autoscaler.costs import compute_rental_costs
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.branches import TakeBackBranch, TakeOverBranch

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
+from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from statemachine.accounting.spending import compute_spending_by_config
 from statemachine.commands import Command
 from statemachine.commands.branches import TakeBackBranch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.autoscaler.costs import compute_rental_costs
+from ringrift_cluster.extensions.autoscaler.costs import compute_rental_costs
 from statemachine.query_results import Alarm
 from tests.simulation.cluster.cloud import OFFER, Invoice, Provider
 from tests.simulation.cluster.findings import Rule

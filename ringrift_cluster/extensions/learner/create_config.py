@@ -1,0 +1,270 @@
+"""`configs create` and `configs copy`, which start training an OpenSpiel game or a copy of a config."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import replace
+
+from executors.game_rules import openspiel_rules, python_games
+from executors.text.plurals import format_count
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
+from ringrift_cluster.cli.commands.configs import parse_assignments
+from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
+from ringrift_cluster.cli.commands.settings import By
+from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, Config, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.render.configs import format_changed_values
+from ringrift_cluster.client import Client, Conflict
+from ringrift_cluster.config import network_sizes
+from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
+from ringrift_cluster.extensions.learner import game_module, game_module_settings, openspiel_settings
+from ringrift_cluster.protocol.configs import ConfigChanged
+from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
+
+
+class CreatedGame(msgspec.Struct, frozen=True):
+    """A game config that trains an OpenSpiel game. `created` is false if the same config existed already."""
+
+    config: str
+    created: bool
+    openspiel: str
+    title: str
+    players: int
+    actions: int
+    channels: int
+    blocks: int
+    simulations: int
+    #: Requirements that no current node satisfies, and doubts about the game, including OpenSpiel's own warnings.
+    warnings: list[str] = []
+    #: The project that holds the game's code, if `--module` was given.
+    module: game_module.GameModuleSummary | None = None
+
+
+def create_config(
+    call: CliContext,
+    name: Annotated[str, Argument(help="Name of the new config, such as hex7.")],
+    values: Annotated[
+        list[str] | None, Argument(help="NAME=VALUE, as for `configs set`, such as pause_after=8h.")
+    ] = None,
+    openspiel: Annotated[
+        str | None, Option(help="OpenSpiel's name of the game, with any parameters, such as 'hex(board_size=7)'.")
+    ] = None,
+    module: Annotated[
+        Path | None, Option(help="Your own game for --openspiel: a Python file, or a directory with helper modules.")
+    ] = None,
+    copy_of: Annotated[
+        str | None,
+        Option("--from", help="Copy the settings of this config, and train its game from scratch.", names="config"),
+    ] = None,
+    gpu: Annotated[bool, Option("--gpu", help="Run the jobs on GPUs, with a larger network and search.")] = False,
+    channels: Annotated[
+        int | None, Option(help="Width of the network. Default: 32, or 96 with --gpu.", min=1, max=512)
+    ] = None,
+    blocks: Annotated[
+        int | None, Option(help="Number of residual blocks. Default: 3, or 8 with --gpu.", min=0, max=64)
+    ] = None,
+    simulations: Annotated[
+        int | None, Option(help="Simulations per self-play move. Default: 8, or 64 with --gpu.", min=1, max=4096)
+    ] = None,
+    by: By = "cli",
+) -> None:
+    """Create a config. Training starts immediately.
+
+    Specify either --openspiel or --from. For your own OpenSpiel game, add --module. To train with your own
+    programs, use `projects add`.
+
+    An OpenSpiel game must have perfect information and no chance. This machine and all nodes that run jobs need the
+    package extra `openspiel`.
+    """
+    _validate_config_name(name)
+    new_values = parse_assignments(values or ())
+    sizes = {"channels": channels, "blocks": blocks, "simulations": simulations}
+    given_sizes = {field: value for field, value in sizes.items() if value is not None}
+    if module is not None:
+        if openspiel is None or copy_of is not None:
+            raise fail("--module requires --openspiel with the game's name, and excludes --from.", EXIT_USAGE)
+        with game_module.pack_and_check_module(module, openspiel) as own_game:
+            _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game)
+    elif openspiel is not None and copy_of is None:
+        _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by)
+    elif openspiel is not None or copy_of is None:
+        raise fail(
+            "specify either --openspiel GAME or --from CONFIG; for your own code, run `ringrift-node projects add`.",
+            EXIT_USAGE,
+        )
+    elif gpu or given_sizes:
+        raise fail(f"--{next(iter(given_sizes), 'gpu')} requires --openspiel; use NAME=VALUE instead.", EXIT_USAGE)
+    else:
+        call.emit(call.client.config_create(name, new_values, copy_of=copy_of, by=by), _format_created_copy)
+
+
+def copy_config(
+    call: CliContext,
+    config: Config,
+    name: Annotated[str, Argument(help="Name of the new config.")],
+    values: Annotated[list[str] | None, Argument(help="NAME=VALUE, as for `configs set`.")] = None,
+    by: By = "cli",
+) -> None:
+    """Copy a config's settings, and train the copy from scratch.
+
+    Training starts immediately. Models and games are not copied; to continue from the champion, use `branch start`.
+    """
+    create_config(call, name, values, copy_of=config, by=by)
+
+
+def _format_created_copy(result: ConfigChanged) -> Iterable[str]:
+    yield f"{result.config.config} is created"
+    yield from format_changed_values(result)
+    yield f"run `ringrift-node configs show {result.config.config}` to follow the training"
+
+
+def _create_openspiel_config(
+    call: CliContext,
+    name: str,
+    openspiel: str,
+    given_sizes: dict[str, int],
+    values: dict[str, str],
+    *,
+    gpu: bool,
+    by: str,
+    own_game: game_module.CheckedGameModule | None = None,
+) -> None:
+    try:
+        facts = own_game.properties if own_game else openspiel_rules.measure_game_properties(openspiel)
+    except openspiel_rules.UnsupportedGameError as error:
+        raise fail(str(error), EXIT_USAGE) from None
+    if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
+        raise fail(
+            f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
+            "finish upgrading its nodes first.",
+            EXIT_REFUSED,
+        )
+    if level < PYTHON_GAMES and (own_game or python_games.uses_bundled_game(facts.rules)):
+        raise fail(f"a game in Python {format_feature_level_requirement(PYTHON_GAMES, level)}.", EXIT_REFUSED)
+    project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
+
+    def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
+        defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
+        sizes = replace(defaults, **given_sizes)
+        config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu, level=feature_level)
+        if feature_level >= NETWORK_GROWTH:
+            config = network_sizes.enable_growth(config, sizes, facts.cells)
+        return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
+
+    existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
+    setting = f"config/{name}"
+    is_new = setting not in existing
+    sizes, config = build_config(level)
+    if not is_new:
+        # The same command may have created the config before an upgrade, with the defaults of that time.
+        earlier_defaults = map(build_config, range(OPENSPIEL_GAMES, level))
+        matching = (entry for entry in earlier_defaults if _equals_stored_config(existing[setting], entry[1]))
+        sizes, config = next(matching, (sizes, config))
+    change = None
+    if is_new and own_game:
+        change = game_module.create_config_with_project(call.client, name, config, values, project, own_game, by)
+        has_this_config = True
+    elif is_new:
+        _prepare_templates(call.client, level, by)
+        if values:
+            change = call.client.config_create(
+                name, values, setting=msgspec.json.decode(settings_codec.encode(config)), by=by
+            )
+        has_this_config = change is not None or _create_setting_if_missing(call.client, setting, config, by)
+    else:
+        has_this_config = not values and _equals_stored_config(existing[setting], config)
+    if not has_this_config:
+        raise fail(
+            f"the config {name} already exists with other settings; choose another name, "
+            f"or edit it with `ringrift-node configs set {name} NAME=VALUE`.",
+            EXIT_REFUSED,
+        )
+    needs_by_stage = [(stage_name, stage.needs) for stage_name, stage in config.stages.items() if stage.needs]
+    result = CreatedGame(
+        name,
+        is_new,
+        facts.rules,
+        facts.title,
+        facts.players,
+        facts.actions,
+        sizes.channels,
+        sizes.blocks,
+        sizes.simulations,
+        [*_list_game_warnings(facts, level), *describe_unmet_requirements(needs_by_stage, call.client.peers().peers)],
+        module=game_module.summarize_module(own_game, project) if own_game else None,
+    )
+    call.emit(result, lambda game: _format_created_game(game, change))
+
+
+def _prepare_templates(client: Client, level: int, by: str) -> None:
+    """Create the job templates, and add the missing parameters to those that an earlier release created."""
+    rows = {row.name: row for row in client.settings().settings}
+    for name, template in openspiel_settings.build_openspiel_job_templates(level).items():
+        row = rows.get(f"template/{name}")
+        if row is None:
+            _create_setting_if_missing(client, f"template/{name}", template, by)
+            continue
+        stored = msgspec.json.decode(row.value, type=Template)
+        extended = openspiel_settings.add_missing_parameters(name, stored, level)
+        if extended != stored:
+            value = msgspec.Raw(settings_codec.encode(extended).encode())
+            client.change_setting(row.name, value, expected_version=row.version, by=by)
+
+
+def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: int) -> list[str]:
+    warnings = list(facts.warnings)
+    if facts.needs_corrections and level < OPENSPIEL_CORRECTIONS:
+        warnings.append(
+            f"OpenSpiel declares a wrong board or length for {facts.rules}, which is fully corrected only in a config "
+            f"that is created at feature level {OPENSPIEL_CORRECTIONS}; the cluster is at level {level}"
+        )
+    return [f"warning: {warning}" for warning in warnings]
+
+
+def _validate_config_name(name: str) -> None:
+    # Dots are excluded because they separate an experiment branch from its config.
+    if len(name) > settings_codec.MAX_KEY or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]*", name):
+        raise fail(
+            f"invalid config name {name!r}: expected up to {settings_codec.MAX_KEY} letters, digits, hyphens and "
+            "underscores, such as hex7.",
+            EXIT_USAGE,
+        )
+
+
+def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct, by: str) -> bool:
+    """Create a setting. Return false, and leave the setting unchanged, if it exists."""
+    try:
+        client.change_setting(name, msgspec.Raw(settings_codec.encode(value).encode()), expected_version=0, by=by)
+    except Conflict:
+        return False
+    return True
+
+
+def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:
+    return settings_codec.decode_setting_json("config/x", stored) == config
+
+
+def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Iterable[str]:
+    yield (
+        f"{game.config} {'is created' if game.created else 'already exists'}: {game.title}, {game.openspiel}, "
+        f"{game.players} players, {game.actions:,} actions"
+    )
+    yield (
+        f"network: {format_count(game.channels, 'channel')}, {format_count(game.blocks, 'block')}; "
+        f"self-play: {format_count(game.simulations, 'simulation')} per move"
+    )
+    if game.module is not None:
+        yield from game_module.format_module_summary(game.module)
+    if change is not None:
+        yield from format_changed_values(change)
+    yield from game.warnings
+    yield f"run `ringrift-node configs show {game.config}` to follow the training"

@@ -1,0 +1,35 @@
+"""Reports the configs whose OpenSpiel game is known to be played wrongly. `configs create` refuses such games."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from executors.game_rules.openspiel_defects import find_defect
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from statemachine.query_results import Alarm
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+
+
+def list_game_defects(config: GameConfig) -> list[str]:
+    """Return a sentence for each defective game that a stage of the config plays."""
+    games = dict.fromkeys(stage.params.get("openspiel", "") for stage in config.stages.values())
+    return [f"{rules} is not played correctly: {defect}" for rules in games if (defect := find_defect(rules))]
+
+
+DEFECTIVE_GAME = AlertKind("defective_game", "A config trains an OpenSpiel game that is known to be played wrongly.")
+
+
+def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
+    """Report the configs that are training a defective game. A branch is covered by its parent."""
+    defects = {
+        key: sentences[0]
+        for key, config in state.configs().items()
+        if config.enabled and key not in state.branches and (sentences := list_game_defects(config))
+    }
+    if defects:
+        key = min(defects)
+        others = f" and {len(defects) - 1} more" if len(defects) > 1 else ""
+        headline = f"OpenSpiel plays the game of {key}{others} wrongly"
+        details = f"; {defects[key]}; run `ringrift-node pause {key}`, and create another config"
+        yield DEFECTIVE_GAME.build_alert(len(defects), headline, details)

@@ -1,0 +1,1 @@
+"""Creates a cluster over SSH, and installs, updates, restores and removes its nodes."""

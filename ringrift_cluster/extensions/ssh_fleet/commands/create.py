@@ -1,0 +1,116 @@
+"""The arguments and output of `fleet create`, which deploys a new cluster over SSH."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from click.exceptions import Exit
+from msgspec.structs import replace
+
+from executors.text import files as text_files
+from ringrift_cluster.cli.core.context import (
+    EXIT_INTERRUPTED,
+    EXIT_REFUSED,
+    EXIT_UNAVAILABLE,
+    CliContext,
+    describe_read_error,
+    fail,
+)
+from ringrift_cluster.cli.render.output import emit
+from ringrift_cluster.cli.render.suggested_commands import add_given_options
+from ringrift_cluster.client import Client, Unreachable
+from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
+from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
+from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, find_duplicate_name, resolve_machine
+from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
+from ringrift_cluster.extensions.ssh_fleet.workflows.create import CreatedCluster, deploy_new_cluster, plan_new_cluster
+from ringrift_cluster.fleet import hosts_file
+from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.protocol.fleet import Fleet, MachineView
+
+
+def run_create_command(
+    runner: MachineRunner,
+    hosts: list[str],
+    *,
+    hosts_path: Path | None,
+    voter_addresses: str,
+    settings: list[str],
+    extra: str,
+    as_json: bool,
+) -> None:
+    """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed."""
+    cluster_files = SavedClusterDirectory.for_current_user()
+    try:
+        targets = _resolve_voter_machines(hosts, hosts_path)
+        overrides = parse_node_settings(settings, validate=True)
+    except (ValueError, SettingsError, OSError) as error:
+        raise InvalidFleetInputError.from_error(error) from error
+    plan = plan_new_cluster(runner, cluster_files, targets, voter_addresses, overrides, extra)
+    try:
+        cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
+    except KeyboardInterrupt:
+        raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
+    emit(replace(cluster, next=add_given_options(cluster.next)), as_json, format_created_cluster)
+    if cluster.missing:
+        raise Exit(EXIT_REFUSED)
+
+
+def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
+    """Resolve the machines given on the command line. Raises ValueError or OSError."""
+    fleet = Fleet([], [])
+    if hosts_path is not None:
+        try:
+            machines = hosts_file.parse_hosts_file(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
+        except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
+            raise ValueError(f"{hosts_path} cannot be read: {describe_read_error(error)}") from error
+        fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
+    targets = [resolve_machine(text, fleet) for text in hosts]
+    if duplicate := find_duplicate_name(targets):
+        raise ValueError(f"duplicate machine name {duplicate}; give each machine a unique name")
+    return targets
+
+
+@contextmanager
+def _connect_to_cluster(cluster_files: SavedClusterDirectory) -> Iterator[Client]:
+    """Connect to the running cluster, using the root token until the operator has a personal token."""
+    token_file = None if cluster_files.operator_token_path.exists() else cluster_files.root_token_path
+    with CliContext(cluster_files.read_api_addresses(), token_file=token_file).connect() as client:
+        try:
+            yield client
+        except Unreachable as error:
+            raise fail(
+                f"cannot reach the voters: {error}; start them with `ringrift-node fleet start`, or check that their"
+                " ports are open to this machine, then run this command again.",
+                EXIT_UNAVAILABLE,
+            ) from error
+
+
+def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
+    missing_names = ", ".join(cluster.missing)
+    yield ""
+    yield f"The cluster is running without {missing_names}." if cluster.missing else "The cluster is running."
+    yield ""
+    yield f"Dashboard: {cluster.page}"
+    yield f"Token:     {_abbreviate_home_directory(cluster.token_file)}  (enter its contents in the dashboard)"
+    browser_ca = _abbreviate_home_directory(cluster.browser_ca)
+    yield f"Trust:     import {browser_ca} into your browser as a certificate authority"
+    yield "           (it is valid only for these voters)"
+    yield f"Next:      {cluster.next}"
+    if warning := build_other_cluster_env_warning():
+        yield f"! {warning}"
+    if cluster.missing:
+        yield ""
+        yield f"{missing_names}: fix the errors above and run this command again"
+    for name in cluster.down:
+        yield f"{name} is down; start it with `ringrift-node fleet start {name}`"
+
+
+def _abbreviate_home_directory(path: str) -> str:
+    """Abbreviate the home directory in a path to `~`."""
+    home = f"{Path.home()}/"
+    return f"~/{path.removeprefix(home)}" if path.startswith(home) else path

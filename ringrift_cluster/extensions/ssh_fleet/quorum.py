@@ -1,0 +1,195 @@
+"""Keeps the quorum while commands restart or stop voters.
+
+A voter that is stopped, or that has been without a leader for longer than an election takes, is outside the quorum and
+can always be restarted. Any other voter restarts alone, and only if the leader confirms that the rest are a majority.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from ringrift_cluster.extensions.ssh_fleet.runner import run_on_machines
+from ringrift_cluster.extensions.ssh_fleet.ssh import MachineConnection, MachineFailed
+from ringrift_cluster.protocol.voters import VoterList
+
+#: The state of a voter that has all committed entries.
+UP_TO_DATE_STATE = "voter"
+#: The role of a node that is still being added, and does not count toward the quorum yet.
+JOINING_ROLE = "-"
+#: A cluster that has had no leader for this long has lost its quorum, rather than being in an election.
+ELECTION_WAIT_S = 10.0
+#: How long a restart or a stop waits for the other voters to be up to date.
+QUORUM_WAIT_S = 10.0
+POLL_INTERVAL_S = 0.25
+
+UNCONFIRMED_QUORUM = (
+    "the cluster has a leader, but this machine cannot reach it to check the other voters; check --api and the token"
+)
+
+
+class VoterRestartRefused(MachineFailed):
+    """A voter keeps running, because its restart would take away the quorum."""
+
+
+def explain_why_stop_is_unsafe(nodes: Collection[str], states: Mapping[str, str]) -> str:
+    """Return why the cluster cannot do without `nodes`, or an empty string. `states` has the state of every voter."""
+    others = {name: state for name, state in states.items() if name not in nodes}
+    lagging = [name for name, state in others.items() if state != UP_TO_DATE_STATE]
+    remaining_count, majority = len(others) - len(lagging), len(states) // 2 + 1
+    if remaining_count >= majority:
+        return ""
+    cause = f" (not up to date: {', '.join(lagging)})" if lagging else ""
+    return f"only {remaining_count} of {len(states)} voters would remain{cause}, and the quorum is {majority}"
+
+
+def explain_why_restart_is_unsafe(voter: str, states: Mapping[str, str]) -> str:
+    """Return why a voter must not be restarted now, or an empty string.
+
+    With only one or two voters, every restart interrupts the quorum. The restart is then allowed if every other voter
+    is up to date, and writes wait until the restart has finished.
+    """
+    if len(states) <= 2 and all(state == UP_TO_DATE_STATE for name, state in states.items() if name != voter):
+        return ""
+    return explain_why_stop_is_unsafe([voter], states)
+
+
+def list_voter_states(voters: VoterList) -> dict[str, str]:
+    """Return the state of each voter that counts toward the quorum."""
+    return {row.node_id: row.state for row in voters.voters if row.role != JOINING_ROLE}
+
+
+@dataclass
+class QuorumGuard:
+    """Orders and checks the restarts and stops of one command."""
+
+    #: Returns the voters, or None if the cluster does not respond.
+    fetch_voters: Callable[[], Awaitable[VoterList | None]]
+    #: Opens a connection to a machine. Raises MachineFailed.
+    connect: Callable[[str], Awaitable[MachineConnection]]
+    #: The node ID of each machine that has a voter.
+    voter_ids: Mapping[str, str]
+    #: Default: `QUORUM_WAIT_S`.
+    wait_s: float | None = None
+    #: The first machine whose node did not become ready, or whose restart was refused.
+    failed_name: str = field(default="", init=False)
+    _leaderless_since: float | None = field(default=None, init=False)
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
+
+    async def run_in_restart_order(
+        self, names: Sequence[str], step: Callable[[Sequence[str]], Awaitable[object]]
+    ) -> list[str]:
+        """Call `step` for each group of machines that may restart together. Return the voters that were left out.
+
+        The voters outside the quorum come first and together, because no node becomes ready without a quorum. Next are
+        the followers, and then the other voters one at a time with the leader last, until a node fails. `step` must
+        restart each node inside `supervise_node`.
+        """
+        voters = [name for name in names if name in self.voter_ids]
+        inactive_voters = await self._find_inactive_voters(voters) if voters else []
+        await step(inactive_voters)
+        await step([name for name in names if name not in voters])
+        remaining = [name for name in voters if name not in inactive_voters]
+        while remaining and not self.failed_name:
+            voter_list = await self.fetch_voters()
+            leader = voter_list.leader_id if voter_list else None
+            name = next((name for name in remaining if self.voter_ids[name] != leader), remaining[0])
+            remaining.remove(name)
+            await step([name])
+        return remaining
+
+    @asynccontextmanager
+    async def supervise_node(self, name: str, shell: MachineConnection, *, restarts: bool) -> AsyncIterator[None]:
+        """Guard a block that restarts a node, if `restarts` is set, and waits until the node is ready.
+
+        Raises VoterRestartRefused instead of running the block if the restart is unsafe.
+        """
+        try:
+            if restarts and name in self.voter_ids and await self._may_be_in_quorum(name, shell):
+                async with self._turn:
+                    await self._require_safe_restart(name)
+                    yield
+            else:
+                yield
+        except MachineFailed:
+            self.failed_name = self.failed_name or name
+            raise
+
+    async def find_obstacle_to_stopping(self, names: Sequence[str]) -> str:
+        """Return why the cluster needs the voters on these machines, or an empty string if it does not."""
+        voters = await self._fetch_voters_once_elected()
+        if voters is None:
+            return UNCONFIRMED_QUORUM if await self._find_ready_nodes(names) else ""
+        nodes = [self.voter_ids[name] for name in names]
+        current_states = list_voter_states(voters)
+        is_whole_cluster = current_states.keys() <= set(nodes)
+        if is_whole_cluster or UP_TO_DATE_STATE not in map(current_states.get, nodes):
+            return ""
+        return await self._wait_until_safe(lambda states: explain_why_stop_is_unsafe(nodes, states))
+
+    async def _find_inactive_voters(self, names: Sequence[str]) -> list[str]:
+        """Return the voters that appear to be outside the quorum. `supervise_node` makes the binding check."""
+        voters = await self.fetch_voters()
+        if voters is None or voters.leader_id is None:
+            ready_names = await self._find_ready_nodes(names)
+            return [name for name in names if name not in ready_names]
+        states = list_voter_states(voters)
+        return [name for name in names if states.get(self.voter_ids[name]) != UP_TO_DATE_STATE]
+
+    async def _find_ready_nodes(self, names: Sequence[str]) -> list[str]:
+        async def probe_readiness(name: str, shell: MachineConnection) -> bool:
+            return bool((await shell.send_request("ready"))["ready"])
+
+        # A failed login is reported by the step that follows.
+        results = await run_on_machines(names, self.connect, probe_readiness, lambda *_: False, len(names))
+        return [name for name in names if results[name]]
+
+    async def _may_be_in_quorum(self, name: str, shell: MachineConnection) -> bool:
+        if not (await shell.send_request("ready"))["pid"]:
+            return False
+        voters = await self._fetch_voters_once_elected()
+        if voters is not None:
+            return list_voter_states(voters).get(self.voter_ids[name]) == UP_TO_DATE_STATE
+        # A ready node has a leader, even if this machine cannot reach that leader.
+        return bool((await shell.send_request("ready"))["ready"])
+
+    async def _fetch_voters_once_elected(self) -> VoterList | None:
+        """Return the leader's view of the voters, or None once no leader has been found for `ELECTION_WAIT_S`."""
+        while True:
+            requested_at = time.monotonic()
+            voters = await self.fetch_voters()
+            if voters is not None and voters.leader_id is not None:
+                self._leaderless_since = None
+                return voters
+            self._leaderless_since = self._leaderless_since or requested_at
+            if time.monotonic() - self._leaderless_since >= ELECTION_WAIT_S:
+                return None
+            await asyncio.sleep(POLL_INTERVAL_S)  # Give the voters time to elect a leader.
+
+    async def _require_safe_restart(self, name: str) -> None:
+        if self.failed_name:
+            raise VoterRestartRefused(f"the voter was not restarted, because the command failed on {self.failed_name}")
+        node = self.voter_ids[name]
+        if obstacle := await self._wait_until_safe(lambda states: explain_why_restart_is_unsafe(node, states)):
+            advice = "" if obstacle == UNCONFIRMED_QUORUM else "; start or replace the other voters"
+            raise VoterRestartRefused(f"the voter was not restarted: {obstacle}{advice}, then run this command again")
+
+    async def _wait_until_safe(self, explain_obstacle: Callable[[Mapping[str, str]], str]) -> str:
+        """Wait until the states of the voters present no obstacle. Return an empty string, or the last obstacle."""
+        started_at = time.monotonic()
+        wait_s = QUORUM_WAIT_S if self.wait_s is None else self.wait_s
+        while True:
+            elapsed_s = time.monotonic() - started_at
+            voters = await self.fetch_voters()
+            obstacle = UNCONFIRMED_QUORUM
+            if voters is not None and voters.leader_id is not None:
+                states = list_voter_states(voters)
+                # The leader notices a failure only after a timeout, so a voter must have responded during this check.
+                unconfirmed = [row.node_id for row in voters.voters if row.silent_ms > elapsed_s * 1000]
+                obstacle = explain_obstacle({name: "" if name in unconfirmed else states[name] for name in states})
+            if not obstacle or elapsed_s >= wait_s:
+                return obstacle
+            await asyncio.sleep(POLL_INTERVAL_S)  # The voters do not announce that they have caught up.

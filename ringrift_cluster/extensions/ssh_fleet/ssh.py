@@ -1,0 +1,338 @@
+"""Sends requests over SSH to `on_machine`, the remote program that installs nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import re
+import shlex
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Protocol
+
+from executors.machine import torch_builds
+from ringrift_cluster.extensions.ssh_client.login import (
+    HostUnreachable,
+    RevokedKey,
+    SshTarget,
+    UntrustedHost,
+    can_verify_host_key,
+    fetch_host_key,
+    find_known_hosts_entries,
+    get_connection_exception_types,
+    get_message_or_exception_name,
+    log_in,
+)
+from ringrift_cluster.extensions.ssh_fleet import maintenance
+from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
+from ringrift_cluster.fleet.wheel import read_bundled_pip_wheel
+from statemachine.settings import Machine
+
+if TYPE_CHECKING:
+    import asyncssh
+
+#: These requests have a long timeout, because torch or a backup can be several gigabytes.
+SLOW_REQUESTS = ("prepare", "upload", "restore", "uninstall")
+PREPARE_TIMEOUT_S = 3600.0
+REQUEST_TIMEOUT_S = 180.0
+NO_PYTHON = 97
+#: Interpreters to try, in order. An interpreter is used only if it has the `venv` module.
+PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
+#: Delay before the first progress message, and the interval between later messages.
+FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
+_CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
+_CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
+#: Modules whose source code is sent to the machine, in the order in which they are loaded.
+_MODULES = (torch_builds, node_service, libraries, on_machine, maintenance)
+_BOOTSTRAP_MODULES = (node_service, private_python)
+_LOAD = """
+import sys, types
+for name, text in {texts!r}.items():
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(text, name, "exec"), module.__dict__)
+main = module.main
+"""
+_RUN = "import sys; f = sys.stdin.buffer; exec(compile(f.read(int(f.readline())), 'on_machine', 'exec')); main(f)"
+
+
+#: Default installation directory on a machine. Each node has a subdirectory in it.
+ROOT = "~/.ringrift-node"
+
+
+class MachineFailed(Exception):  # noqa: N818 - named after the outcome
+    """An operation on a remote machine failed."""
+
+
+class PythonNotFound(MachineFailed):
+    """The machine has no interpreter that can run the request."""
+
+
+@dataclass(frozen=True)
+class SshAccessOptions:
+    """The operator's SSH and installation options, which supplement a machine's inventory entry."""
+
+    #: Installation directory on the machines. Default: the directory in the inventory, or `ROOT`.
+    root: str = ""
+    #: Python interpreter to use instead of the default candidates.
+    python: str = ""
+    key_file: Path | None = None
+    known_hosts: Path | None = None
+    #: The operator's SSH configuration file.
+    config: Path | None = None
+
+
+def build_ssh_target(machine: Machine, access: SshAccessOptions) -> SshTarget:
+    """Return a machine's SSH target. An unspecified user, port, key or jump host has the same default as in `ssh`."""
+    key_file = access.key_file or (Path(machine.key_file) if machine.key_file else None)
+    return SshTarget(
+        address=machine.address,
+        port=machine.port,
+        user=machine.user,
+        key_file=key_file.expanduser() if key_file else None,
+        host_key=machine.host_key,
+        known_hosts=access.known_hosts,
+        config=access.config,
+        jump=machine.jump or "",
+    )
+
+
+def _list_primary_and_fallback_targets(machine: Machine, access: SshAccessOptions) -> list[SshTarget]:
+    """Return a machine's SSH targets: the primary address, then the fallback address if there is one."""
+    target = build_ssh_target(machine, access)
+    if machine.other_address:
+        return [target, replace(target, address=machine.other_address)]
+    return [target]
+
+
+async def fetch_host_key_if_unknown(machine: Machine, access: SshAccessOptions) -> str:
+    """Return the host key of a machine that is not trusted yet.
+
+    Return an empty string if a key is already known for the machine, or if no login can succeed.
+    """
+    targets = _list_primary_and_fallback_targets(machine, access) if machine.address else []
+    try:
+        if all(map(can_verify_host_key, targets)):
+            return ""
+    except ValueError:  # The SSH configuration is invalid; the login reports this later.
+        return ""
+    for target in targets:
+        with contextlib.suppress(HostUnreachable):
+            host_key = await fetch_host_key(target)
+            return "" if can_verify_host_key(target) else host_key
+    return ""
+
+
+def _explain_untrusted_host_key(name: str, target: SshTarget, error: UntrustedHost) -> str:
+    """Describe a new or changed host key, and the steps that make a command trust it."""
+    if target.host_key:
+        return f"{error}, then repeat the command with `--forget-host-key {shlex.quote(name)} --accept-new`"
+    removals = [
+        f"`{shlex.join(['ssh-keygen', '-f', str(path), '-R', host])}`"
+        for path, host in find_known_hosts_entries(target).items()
+    ]
+    if removals:
+        return (
+            f"{target.address}: the host key has changed and no longer matches known_hosts; verify that this is the "
+            f"right machine, remove the old key with {' and '.join(removals)}, then repeat the command with "
+            "--accept-new"
+        )
+    return f"{error}, then trust its host key with --accept-new"
+
+
+class MachineConnection(Protocol):
+    """A connection that sends requests to a machine. See `SshMachineConnection`."""
+
+    async def send_request(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
+
+    async def close(self) -> None: ...
+
+
+class SshMachineConnection:
+    """An SSH connection to a machine."""
+
+    def __init__(
+        self,
+        connection: asyncssh.SSHClientConnection,
+        name: str,
+        root: str,
+        python: str,
+        report_progress: Callable[[str], None],
+    ) -> None:
+        self._report_progress = report_progress
+        self._connection = connection
+        self._name = name
+        self._root = root
+        self._python = python
+        self.user = str(connection.get_extra_info("username"))
+
+    @classmethod
+    async def open(
+        cls,
+        name: str,
+        machine: Machine,
+        access: SshAccessOptions,
+        report_progress: Callable[[str], None] = lambda message: None,
+    ) -> SshMachineConnection:
+        """Log in, using the fallback address if the primary address is unreachable. Raises MachineFailed.
+
+        `report_progress` is called periodically with the progress of slow requests.
+        """
+        if not machine.address:
+            raise MachineFailed("the machine has no address; import the hosts file or specify it as USER@ADDRESS")
+        root = access.root or machine.folder or ROOT
+        targets = _list_primary_and_fallback_targets(machine, access)
+        for target in targets:
+            try:
+                return cls(await log_in(target), name, root, access.python, report_progress)
+            except RevokedKey as error:
+                raise MachineFailed(str(error)) from error
+            except UntrustedHost as error:
+                raise MachineFailed(_explain_untrusted_host_key(name, target, error)) from error
+            except HostUnreachable as error:
+                if target is targets[-1]:
+                    raise MachineFailed(str(error)) from error
+        raise AssertionError("a machine always has at least one SSH target")
+
+    async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+        """Send one request and return the response. Raises MachineFailed."""
+        if self._python:
+            command = _build_remote_python_command([shlex.quote(self._python)], _CHECK)
+            advice = (
+                f"--python {self._python} is not Python 3.11 or newer with venv; specify another interpreter "
+                "or omit the option"
+            )
+        else:
+            prefix = f"{_quote_shell_path(self._root)}/{_quote_as_ascii(self._name)}/{private_python.DIRECTORY}"
+            command = _build_remote_python_command(PYTHONS, _CHECK, prefix)
+            advice = (
+                "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
+                "or use --python"
+            )
+        return await self._run_remote_program(command, _MODULES, advice, op, files, fields)
+
+    async def install_private_python(self) -> None:
+        """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
+        command = _build_remote_python_command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
+        advice = (
+            "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
+            "`uv python install 3.11`) and specify it with --python"
+        )
+        await self._run_remote_program(command, _BOOTSTRAP_MODULES, advice, "prepare", read_bundled_pip_wheel(), {})
+
+    async def _run_remote_program(
+        self,
+        command: str,
+        modules: Sequence[ModuleType],
+        no_python_message: str,
+        op: str,
+        files: Mapping[str, bytes],
+        fields: Mapping[str, Any],
+    ) -> Any:
+        """Load modules on the machine and pass a request to the last module.
+
+        Raises PythonNotFound with `no_python_message` if the machine has no suitable interpreter.
+        """
+        sources = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
+        program = _LOAD.format(texts=sources).encode()
+        sizes = {name: len(data) for name, data in files.items()}
+        request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
+        payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
+        try:
+            async with asyncio.timeout(PREPARE_TIMEOUT_S if op in SLOW_REQUESTS else REQUEST_TIMEOUT_S):
+                out, err, code = await self._run_remote_command(command, payload)
+        except TimeoutError:
+            raise MachineFailed(f"the `{op}` request timed out") from None
+        except get_connection_exception_types() as error:
+            raise MachineFailed(f"the connection was lost: {get_message_or_exception_name(error)}") from error
+        _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
+        if code == NO_PYTHON:
+            raise PythonNotFound(no_python_message)
+        if not marker and code is None:
+            raise MachineFailed("the connection was lost")
+        if not marker:
+            last_line = err.strip().rpartition("\n")[2] or "no error output"
+            raise MachineFailed(f"the `{op}` request exited with code {code}: {last_line}")
+        response = json.loads(response_text)
+        if "error" in response:
+            raise MachineFailed(str(response["error"]))
+        return response
+
+    async def _run_remote_command(self, command: str, payload: bytes) -> tuple[str, str, int | None]:
+        """Run a remote command and return its standard output, standard error and exit code."""
+        process = await self._connection.create_process(command, encoding=None, request_pty=False)
+        #: The most recent progress message.
+        latest = ""
+
+        async def send_payload() -> None:
+            with contextlib.suppress(OSError):  # The command may exit before it has read all input.
+                process.stdin.write(payload)
+                await process.stdin.drain()
+                process.stdin.write_eof()
+
+        async def read_output() -> str:
+            nonlocal latest
+            lines = []
+            async for line in process.stdout:
+                text = line.decode("utf-8", "replace")
+                if text.startswith(node_service.PROGRESS_PREFIX):
+                    latest = str(json.loads(text.removeprefix(node_service.PROGRESS_PREFIX)))
+                else:
+                    lines.append(text)
+            return "".join(lines)
+
+        async def report_progress_periodically() -> None:
+            started_at, pause = time.monotonic(), FIRST_PROGRESS_DELAY_S
+            while True:
+                await asyncio.sleep(pause)
+                if latest:
+                    self._report_progress(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
+                    pause = PROGRESS_INTERVAL_S
+
+        progress_task = asyncio.create_task(report_progress_periodically())
+        try:
+            out, err, _ = await asyncio.gather(read_output(), process.stderr.read(), send_payload())
+            await process.wait_closed()
+        finally:
+            progress_task.cancel()
+            # Do not wait for the remote program: after Ctrl-C, it may still be waiting for another installation.
+            process.close()
+        return out, err.decode("utf-8", "replace"), process.exit_status
+
+    async def close(self) -> None:
+        self._connection.close()
+        await self._connection.wait_closed()
+
+
+def _build_remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
+    """Return a command, valid in any login shell, that runs the remote program with the first Python to pass `check`.
+
+    `pythons` and `private_prefix`, the directory of the node's private interpreter, must already be quoted for `sh`.
+    """
+    script = f"set -- {' '.join(pythons)}; "
+    if private_prefix:
+        script += f'[ -e {private_prefix}/{private_python.COMPLETE} ] && set -- {private_prefix}/bin/python3 "$@"; '
+    script += (
+        "for python; do "
+        f'"$python" -c {shlex.quote(check)} </dev/null >/dev/null 2>&1 && '
+        f'exec "$python" -X utf8 -I -c {shlex.quote(_RUN)}; '
+        f"done; exit {NO_PYTHON}"
+    )
+    return f"exec sh -c {shlex.quote(script)}"
+
+
+def _quote_shell_path(path: str) -> str:
+    """Quote a path for `sh`, except for a leading `~` or `~USER`."""
+    home, _, rest = path.partition("/")
+    return f"{home}/{_quote_as_ascii(rest)}" if re.fullmatch(r"~[\w.-]*", home, re.ASCII) else _quote_as_ascii(path)
+
+
+def _quote_as_ascii(text: str) -> str:
+    """Quote text for `sh` using only printable ASCII, so that it arrives as UTF-8 in any remote locale."""
+    if text.isascii() and text.isprintable():
+        return shlex.quote(text)
+    escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
+    return f"\"$(printf '{escapes}')\""

@@ -1,0 +1,154 @@
+"""Installs nodes on several machines, and records the machines in the inventory."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from msgspec import structs
+
+from ringrift_cluster.client import Client
+from ringrift_cluster.extensions.ssh_fleet.install import InstallResult, InstallSpec, install_node
+from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine
+from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard
+from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
+from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
+from ringrift_cluster.extensions.ssh_fleet.workflows.cluster_requests import AsyncClusterRequester, JoinTokenIssuer
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
+from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
+from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
+from ringrift_cluster.protocol.fleet import MachineChange
+from statemachine.feature_levels import MACHINE_INVENTORY
+
+#: How long to retry adding a new machine to the inventory.
+INVENTORY_RETRY_S = 15.0
+
+
+def get_wheel_or_raise(source: str) -> Wheel:
+    """Return the wheel for a --to value. Raises InvalidFleetInputError if none is available."""
+    try:
+        return find_or_build_wheel(source)
+    except WheelUnavailable as error:
+        raise InvalidFleetInputError(f"{error}.") from error
+
+
+def install_nodes(
+    runner: MachineRunner,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None = None,
+    *,
+    start: bool = True,
+) -> dict[str, InstallResult]:
+    """Install nodes, report each result, and return the successful ones.
+
+    Without `join_tokens`, no node receives a join token. If `start` is false, the nodes are only prepared. To include
+    voters of a running cluster, use `install_nodes_keeping_quorum`.
+    """
+    return asyncio.run(_install_in_parallel(runner, targets, specs, join_tokens, start=start))
+
+
+def install_nodes_keeping_quorum(
+    runner: MachineRunner,
+    client: Client,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None,
+    voter_ids: Mapping[str, str],
+) -> dict[str, InstallResult]:
+    """Install nodes in the order of `QuorumGuard`, report each result, and return the successful ones.
+
+    A voter receives its settings only in its turn, so a setting that stops nodes from starting does not spread.
+    """
+    guard = QuorumGuard(
+        AsyncClusterRequester(client).fetch_voters, runner.make_ssh_connect_function(targets), voter_ids
+    )
+    installed: dict[str, InstallResult] = {}
+
+    async def install_group(names: Sequence[str]) -> None:
+        group = [target for target in targets if target.name in names]
+        # Voters that restart together wait for each other, so each needs its own connection.
+        group_runner = replace(runner, max_parallel=len(names)) if voter_ids.keys() & names else runner
+        installed.update(await _install_in_parallel(group_runner, group, specs, join_tokens, guard=guard))
+
+    for name in asyncio.run(guard.run_in_restart_order([target.name for target in targets], install_group)):
+        runner.report_machine_error(
+            name, f"the voter was not changed, because the command failed on {guard.failed_name}"
+        )
+    return installed
+
+
+async def _install_in_parallel(
+    runner: MachineRunner,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None,
+    *,
+    start: bool = True,
+    guard: QuorumGuard | None = None,
+) -> dict[str, InstallResult]:
+    machines = {target.name: target.machine for target in targets}
+
+    async def install_and_report(name: str, shell: SshMachineConnection) -> InstallResult:
+        async def issue_join_token(own_token: str) -> str:
+            return await join_tokens.issue_if_needed(name, own_token) if join_tokens else ""
+
+        report_progress = runner.make_progress_callback(name)
+        machine, spec = machines[name], specs[name]
+        result = await install_node(
+            shell, name, machine, spec, runner.access, issue_join_token, report_progress, start=start, guard=guard
+        )
+        if start:
+            text = f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"
+            runner.reporter.report_result(result, text)
+        return result
+
+    return await runner.run_action_async(targets, install_and_report)
+
+
+def record_in_inventory(
+    runner: MachineRunner, client: Client, targets: Sequence[NamedMachine], installed: Mapping[str, InstallResult]
+) -> None:
+    """Record new machines, host keys and installation directories. Raises OperationAbortedError."""
+    inventory = {view.name: view for view in client.fleet().machines}
+    changes = []
+    for target in targets:
+        if target.name not in installed:
+            continue
+        result = installed[target.name]
+        machine = structs.replace(target.machine, user=result.user)
+        if runner.access.root:
+            machine = structs.replace(machine, folder=result.folder.removesuffix(f"/{target.name}"))
+        entry = inventory.get(target.name)
+        if entry is None or entry.machine != machine:
+            changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
+    _update_inventory_with_retries(client, changes)
+    with suppress(OSError):  # An entry that remains still has the right key.
+        runner.accepted_host_keys.mark_as_recorded([target for target in targets if target.name in installed])
+
+
+def _update_inventory_with_retries(client: Client, changes: list[MachineChange]) -> None:
+    # A new cluster accepts machine records only after its leader has raised the feature level.
+    deadline = time.monotonic() + INVENTORY_RETRY_S
+    while changes:
+        level = client.feature_level().level
+        compatible = [
+            MachineChange(
+                change.name,
+                change.machine and drop_fields_above_feature_level(change.machine, level),
+                change.expected_version,
+            )
+            for change in changes
+        ]
+        results = client.change_machines(compatible if level >= MACHINE_INVENTORY else changes, by="fleet install")
+        refusals = [(change, result.detail) for change, result in zip(changes, results, strict=True) if result.code]
+        if not refusals:
+            return
+        if time.monotonic() > deadline:
+            change, reason = refusals[0]
+            raise OperationAbortedError(f"{change.name} is ready, but could not be added to the inventory: {reason}")
+        changes = [change for change, _ in refusals]
+        time.sleep(0.2)  # Give the leader time to raise the level before the next attempt.

@@ -1,0 +1,1 @@
+"""Runs jobs and tournaments on hosts that have an SSH server but no node."""
