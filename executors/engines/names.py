@@ -1,4 +1,4 @@
-"""Player names that the built-in evaluation program recognizes. This module can be imported without numpy."""
+"""Names that the built-in programs recognize. This module can be imported without numpy."""
 
 from __future__ import annotations
 
@@ -26,3 +26,7 @@ def parse_engine(text: str) -> tuple[str, dict[str, float]]:
     if not minimum <= value <= maximum:
         raise ValueError(f"invalid engine {text!r}: the {argument} of {name} must be from {minimum:g} to {maximum:g}")
     return name, {argument: value}
+
+
+#: The variable that holds the path of the user's game: a Python file, or a directory that contains one.
+MODULE_VARIABLE = "RINGRIFT_GAME_MODULE"

@@ -19,6 +19,7 @@ from typing import Any, NoReturn
 
 import msgspec
 
+from executors.engines.names import MODULE_VARIABLE
 from executors.game_rules import openspiel_defects, openspiel_rules, python_games
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties, UnsupportedGameError
 from executors.game_rules.openspiel_strings import parse_game_string
@@ -177,7 +178,7 @@ def _raise_time_limit_exceeded(*_: object) -> NoReturn:
 
 def main(mode: str, directory: str, rules: str, report_file: str) -> NoReturn:
     faulthandler.enable()
-    os.environ[python_games.MODULE_VARIABLE] = directory
+    os.environ[MODULE_VARIABLE] = directory
     signal.signal(signal.SIGALRM, _raise_time_limit_exceeded)
     signal.alarm(TIME_LIMIT_S)
     report = check_game_module(Path(directory), rules, mode)

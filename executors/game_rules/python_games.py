@@ -15,8 +15,8 @@ from functools import cache
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
-#: The variable that holds the path of the user's game: a Python file, or a directory that contains one.
-MODULE_VARIABLE = "RINGRIFT_GAME_MODULE"
+from executors.engines.names import MODULE_VARIABLE
+
 #: The name of each supported Python game that OpenSpiel bundles starts with this prefix.
 BUNDLED_PREFIX = "python_"
 MISSING_GAME_ADVICE = (

@@ -22,10 +22,9 @@ from ringrift_cluster.api.compression import build_compressible_response
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
+from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.paths import ALIASES, describe_removed_route_replacement
-from ringrift_cluster.extensions.searches import routes as search_routes
-from ringrift_cluster.extensions.ssh_hosts import routes as ssh_host_routes
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem, StreamInterrupted
 from statemachine.errors import Code
 
@@ -85,15 +84,13 @@ ROUTERS = (
         for router in vars(import_module(f"{route_files.__name__}.{module.name}")).values()
         if isinstance(router, APIRouter)
     ),
-    search_routes.router,
-    ssh_host_routes.router,
     document_router,
 )
 
 
-def list_api_routes() -> list[ApiRoute]:
+def list_api_routes(extensions: ExtensionParts) -> list[ApiRoute]:
     """Return all routes of the API, including aliases."""
-    declared = [route for router in ROUTERS for route in router.routes]
+    declared = [route for router in (*ROUTERS, *extensions.routers) for route in router.routes]
     api_routes = [route for route in declared if isinstance(route, ApiRoute)]
     if len(api_routes) < len(declared):
         unserved = next(route for route in declared if not isinstance(route, ApiRoute))
@@ -107,23 +104,26 @@ def list_api_routes() -> list[ApiRoute]:
 
 
 @cache
-def build_openapi_json(version: str) -> bytes:
+def build_openapi_json(version: str, extensions: ExtensionParts) -> bytes:
     """Return the OpenAPI document as JSON."""
     tags = [{"name": name, "description": text} for name, text in TAGS.items()]
-    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=list_api_routes())
-    return msgspec.json.encode(openapi.complete_openapi_document(schema, list_api_routes()))
+    routes = list_api_routes(extensions)
+    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=routes)
+    return msgspec.json.encode(openapi.complete_openapi_document(schema, list_api_routes(extensions)))
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
 async def serve_openapi_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
-    document = await asyncio.to_thread(build_openapi_json, call.services.process.version)
+    services = call.services
+    document = await asyncio.to_thread(build_openapi_json, services.process.version, services.extensions)
     return await build_compressible_response(call, document, "application/json")
 
 
 @cache
-def _build_reference_html(version: str) -> bytes:
-    return reference_page.render_reference_page(msgspec.json.decode(build_openapi_json(version))).encode()
+def _build_reference_html(version: str, extensions: ExtensionParts) -> bytes:
+    document = msgspec.json.decode(build_openapi_json(version, extensions))
+    return reference_page.render_reference_page(document).encode()
 
 
 #: Keeps concurrent first requests, which need no token, from each building the page.
@@ -133,7 +133,9 @@ _reference_builder = ThreadPoolExecutor(1, "api-reference")
 @document_router.get("/docs")
 async def serve_reference_page(call: CurrentCall) -> Response:
     """Serve the API reference. It needs no token, because a browser sends none and the page has no cluster data."""
-    page = await asyncio.wrap_future(_reference_builder.submit(_build_reference_html, call.services.process.version))
+    services = call.services
+    building = _reference_builder.submit(_build_reference_html, services.process.version, services.extensions)
+    page = await asyncio.wrap_future(building)
     response = await build_compressible_response(call, page, "text/html")
     response.headers["content-security-policy"] = reference_page.CONTENT_SECURITY_POLICY
     return response
@@ -152,7 +154,7 @@ class ApiApplication:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        all_routes = list_api_routes()
+        all_routes = list_api_routes(services.extensions)
         self._static_routes = {
             (method, route.path): route
             for route in all_routes

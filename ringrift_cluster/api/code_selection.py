@@ -16,8 +16,8 @@ from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import NODE_CODE, PlaceholderRole, classify_template_placeholders
 from ringrift_cluster.api.outside_paths import contains_path_outside_job
+from ringrift_cluster.controllers.search_items import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
-from ringrift_cluster.extensions.searches.generations import TEMPLATE as OPTIMIZER_TEMPLATE
 from statemachine.commands import Effect
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import ReproduceModel

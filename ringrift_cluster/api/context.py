@@ -29,11 +29,11 @@ from executors.tracking.reader import LossFileReader
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
+from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
-from ringrift_cluster.extensions.autoscaler.policy import ScalingDecision
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache
@@ -41,6 +41,7 @@ from ringrift_cluster.monitoring.ratings import RatingCache
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.costs import CostTable
 from ringrift_cluster.protocol.doctor import DoctorReport
+from ringrift_cluster.protocol.fleet import Recommendations
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -196,6 +197,7 @@ class Services:
     files: NodeFileServices
     links: InterNodeConnections = field(default_factory=InterNodeConnections)
     load: RequestUsageCounters = field(default_factory=RequestUsageCounters, init=False)
+    extensions: ExtensionParts = field(default_factory=ExtensionParts)
     limits: ApiLimits = field(default_factory=ApiLimits)
     #: The "http://host:port" address of each of the cluster's initial voters, by node ID.
     voters: Mapping[str, str] = field(default_factory=dict)
@@ -208,13 +210,13 @@ class Services:
     #: Runs the `doctor` checks for this node or one of its SSH hosts.
     doctor: Callable[[str], Awaitable[DoctorReport]] | None = None
     #: Returns the autoscaler's latest decision, or None if this node is not the leader.
-    scaling: Callable[[], ScalingDecision | None] = lambda: None
+    scaling: Callable[[], Recommendations | None] = lambda: None
     #: The time series of metrics. None if this node is not a voter.
     history: HistoryStore | None = None
     #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
     ratings: RatingCache = field(default_factory=RatingCache, init=False)
-    alert_summary: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
+    alert_summary: AlertSummaryCache = field(init=False)
     node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(ttl_factor=4), init=False)
@@ -233,6 +235,7 @@ class Services:
     new_id: Callable[[], str] = field(default_factory=lambda: _generate_random_ids().__next__)
 
     def __post_init__(self) -> None:
+        self.alert_summary = AlertSummaryCache(self.extensions.alert_sources)
         if self.token or self.guarded:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)
 

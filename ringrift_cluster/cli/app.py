@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -16,11 +17,13 @@ import click
 
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster import __version__
-from ringrift_cluster.cli.core.command import Command, Group
+from ringrift_cluster.cli.core.command import EXTENSIONS_KEY, Command, Group
 from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.cli.guesses import rewrite_command_line
-from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, HIDDEN_COMMANDS, SUBCOMMANDS
+from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, FROM_EXTENSION, HIDDEN_COMMANDS, SUBCOMMANDS
 from ringrift_cluster.compat import cli_names
+from ringrift_cluster.extensions.registry import EXTENSIONS
+from ringrift_cluster.node.extension import Extension
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -58,8 +61,15 @@ def _copy_as_hidden_command(command: click.Command) -> click.Command:
 class RootCommandGroup(Group):
     """The root command group. A command's module is imported on first use, so `--help` imports no command."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, extensions: Sequence[Extension], *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self._extensions = extensions
+        self._extensions_by_path = {path: extension for extension in extensions for path in extension.command_paths}
+        self._absent_paths = {
+            path
+            for path, location in LOCATIONS.items()
+            if location == FROM_EXTENSION and path not in self._extensions_by_path
+        }
         self._register_loaders(self, "")
 
     def find_command_at(self, path: str) -> click.Command:
@@ -76,7 +86,7 @@ class RootCommandGroup(Group):
         for paths, load in ((LOCATIONS, self._import_command), (cli_names.COMMANDS, self._load_alias)):
             for path in paths:
                 parent, _, name = path.rpartition(" ")
-                if parent == group_path:
+                if parent == group_path and cli_names.COMMANDS.get(path, path) not in self._absent_paths:
                     group.loaders[name] = partial(load, path)
 
     def _load_alias(self, path: str) -> click.Command:
@@ -84,11 +94,13 @@ class RootCommandGroup(Group):
 
     def _import_command(self, path: str) -> click.Command:
         module, attribute = LOCATIONS[path]
+        target: Callable[..., Any]
         if (module, attribute) == EMPTY_GROUP:
             target = Group(help=SUMMARIES[path])
+        elif (module, attribute) == FROM_EXTENSION:
+            target = self._extensions_by_path[path].load_command(path)
         else:
-            package = "" if module.startswith("ringrift_cluster.") else "ringrift_cluster.cli.commands."
-            target = getattr(import_module(package + module), attribute)
+            target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
         command = target if isinstance(target, click.Command) else Command(path.split()[-1], target)
         self._add_aliases_and_default(command, path)
         return _copy_as_hidden_command(command) if path in HIDDEN_COMMANDS else command
@@ -110,7 +122,7 @@ class RootCommandGroup(Group):
             command.set_default_command("list")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [*SUMMARIES]
+        return [name for name in SUMMARIES if name not in self._absent_paths]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -133,6 +145,7 @@ class RootCommandGroup(Group):
         return matches or [CompletionItem(name) for name in self.loaders if name.startswith(incomplete)]
 
     def invoke(self, ctx: click.Context) -> Any:
+        ctx.meta[EXTENSIONS_KEY] = self._extensions
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -162,7 +175,8 @@ class RootCommandGroup(Group):
         widest = max(map(len, self.list_commands(ctx)))
         for heading, section in COMMANDS.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(widest), summary) for name, (summary, *_) in section.items()])
+                names = [name for name in section if name not in self._absent_paths]
+                formatter.write_dl([(name.ljust(widest), SUMMARIES[name]) for name in names])
 
 
 def _print_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
@@ -188,7 +202,7 @@ def _complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) ->
     return completion.complete_resource_names(kinds, params, prefix)
 
 
-def build_application() -> RootCommandGroup:
+def build_application(extensions: Sequence[Extension] = EXTENSIONS) -> RootCommandGroup:
     """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
@@ -203,6 +217,7 @@ def build_application() -> RootCommandGroup:
         ),
     ]
     return RootCommandGroup(
+        extensions,
         "ringrift-node",
         params=options,
         help=HELP,

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 #: The module and attribute of a group that consists only of its entries in SUBCOMMANDS.
 EMPTY_GROUP = ("", "")
+#: The module and attribute of a command that an extension implements. Without that extension, the command is absent.
+FROM_EXTENSION = ("", "extension")
 
 #: For each `--help` heading, maps the top-level commands to (summary, module, attribute). There are at most 32.
 COMMANDS = {
     "Get started": {
-        "demo": ("Run a complete demo cluster on this machine.", "serve", "run_demo_cluster"),
+        "demo": ("Run a complete demo cluster on this machine.", *FROM_EXTENSION),
         "serve": ("Run a node on this machine.", "serve", "start_node"),
         "init": ("Create a small example project that learns a game.", "init", "create_starter_project"),
         "projects": ("Add your code to the cluster, update it and try it.", "projects.group", "app"),
@@ -46,11 +48,7 @@ COMMANDS = {
         "tournament": ("Run tournaments among several players.", "tournaments", "app"),
         "matches": ("List rated match results, or void incorrect ones.", "matches", "app"),
         "branch": ("Run training experiments that fork a config.", "branches", "app"),
-        "search": (
-            "Tune the parameters of a program with CMA-ES.",
-            "ringrift_cluster.extensions.searches.commands",
-            "app",
-        ),
+        "search": ("Tune the parameters of a program with CMA-ES.", *FROM_EXTENSION),
     },
     "Operate the cluster": {
         "nodes": ("List, drain, restart and retire nodes and their GPUs.", "nodes", "app"),
@@ -66,19 +64,20 @@ COMMANDS = {
 #: Maps a path to (module, attribute). The help of a group lists these after the commands that its module defines.
 SUBCOMMANDS = {
     "configs show": ("pipeline", "show_pipeline_status"),
-    "configs create": ("ringrift_cluster.extensions.learner.create_config", "create_config"),
-    "configs copy": ("ringrift_cluster.extensions.learner.create_config", "copy_config"),
+    "configs create": FROM_EXTENSION,
+    "configs copy": ("configs", "copy_config"),
     "configs pause": ("pause", "pause_config"),
     "configs resume": ("pause", "resume_config"),
     "configs schedule": ("schedule", "show_work_distribution"),
     "configs delete": ("deletions", "delete_config"),
+    "models export": FROM_EXTENSION,
     "projects delete": ("deletions", "delete_project"),
     "templates delete": ("deletions", "delete_template"),
     "jobs cancel": ("job_actions", "cancel_job"),
     "jobs dismiss": ("dismiss", "dismiss_failures"),
     "jobs rerun": ("rerun.command", "rerun_job"),
     "jobs retry": ("job_actions", "retry_job"),
-    "tournament ssh": ("ringrift_cluster.extensions.ssh_hosts.commands", "app"),
+    "tournament ssh": FROM_EXTENSION,
     "nodes drain": ("nodes", "drain_node"),
     "nodes undrain": ("nodes", "undrain_node"),
     "nodes restart": ("cluster", "restart_node"),
@@ -86,6 +85,19 @@ SUBCOMMANDS = {
     "nodes retire": ("nodes", "retire_node"),
     "nodes gpus": ("gpus", "gpus_app"),
     "nodes join-command": ("join_command", "print_join_command"),
+    "fleet create": FROM_EXTENSION,
+    "fleet install": FROM_EXTENSION,
+    "fleet update": FROM_EXTENSION,
+    "fleet start": FROM_EXTENSION,
+    "fleet stop": FROM_EXTENSION,
+    "fleet add-voter": FROM_EXTENSION,
+    "fleet replace-voter": FROM_EXTENSION,
+    "fleet renew-certs": FROM_EXTENSION,
+    "fleet restore": FROM_EXTENSION,
+    "fleet uninstall": FROM_EXTENSION,
+    "fleet scaling": FROM_EXTENSION,
+    "fleet terminate": FROM_EXTENSION,
+    "fleet remove": ("fleet", "remove_from_inventory"),
     "cluster cost": ("costs", "show_cost_report"),
     "cluster history": ("history", "show_metric_history"),
     "cluster backup": ("backup", "back_up_cluster"),

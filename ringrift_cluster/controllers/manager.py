@@ -37,8 +37,6 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.sizing import resize_configs
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
-from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
-from ringrift_cluster.extensions.searches.heuristics import start_ab_tests_of_new_weights
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import TaskReport, supervise
@@ -69,8 +67,6 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
     "holds": (lift_quarantine_if_majority_affected, 5.0),
-    "searches": (advance_parameter_searches, 5.0),
-    "heuristics": (start_ab_tests_of_new_weights, 5.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
     "branches": (end_over_budget_or_failing_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
@@ -287,3 +287,16 @@ def _find_item_that_creates_first_model(state: State, config: str, existing: Wor
     if not state.cluster.supports(CHAINED_WORK) or queries.champion_digest(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")
+
+
+#: The node reads these parameters itself, to name the players of a match and to build their code versions.
+NODE_PARAMS = frozenset({"participant_a", "participant_b"})
+
+
+def list_unused_names(template: Template, names: Collection[str]) -> list[str]:
+    """Return the parameters among `names` that are neither placeholders nor defaults of the template."""
+    placeholders, _ = templates.find_single_and_list_placeholders(template)
+    # A parameter can replace a built-in value such as {seed}, which `used_parameter_names` leaves out.
+    used_names = templates.used_parameter_names(template) | placeholders | NODE_PARAMS
+    current_names = rename_obsolete_params(template, dict.fromkeys(names, ""))
+    return [name for name in current_names if name not in used_names]

@@ -1,4 +1,4 @@
-"""The agent and the SSH gateway of this node."""
+"""The agent of this node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
 from executors.engines.protocol import EngineResponseError, Turn
 from executors.machine import cgroups
-from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.grant import GpuAllowlist
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.owner_hours import AvailabilitySchedule
@@ -36,7 +35,6 @@ from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
 from ringrift_cluster.node.disk_space import build_disk_floor, free_space_without_cluster, open_artifact_store
 from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
 from ringrift_cluster.protocol.status import AgentStatus
@@ -249,13 +247,11 @@ MIN_CORES_TO_RESERVE = 4
 
 
 class NodeAgents(NamedTuple):
-    """The agents that a node runs, and the artifact store that they share."""
+    """The agent of this machine, and the options and the artifact store that it shares with the agents of SSH hosts."""
 
     local: LocalAgent
-    #: Runs one agent for each SSH host.
-    gateway: Gateway
+    options: AgentOptions
     blobs: BlobStore
-    disk_floor: FreeSpaceThreshold
 
 
 def make_agents(
@@ -283,19 +279,7 @@ def make_agents(
         return Agent(resources, record)
 
     local = LocalAgent(replica, new_agent, partial(free_space_without_cluster, config.data_dir, blobs))
-    gateway = Gateway(
-        replica,
-        record,
-        node=config.node_id,
-        address=config.url,
-        data_dir=config.data_dir,
-        blobs=blobs,
-        http=http,
-        options=replace(options, ephemeral=False),
-        ssh_options=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
-        cluster_id=lambda: local.cluster_id,
-    )
-    return NodeAgents(local, gateway, blobs, options.disk_floor)
+    return NodeAgents(local, options, blobs)
 
 
 def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:

@@ -1,4 +1,4 @@
-"""The components of a node, each with a single responsibility. `Node` lists the components for each role.
+"""The components of a node, each with a single responsibility. `assembly` lists the components for each role.
 
 All components start in list order within one event loop iteration. They stop in reverse order, so each can use the
 earlier ones while it stops. Most components are a `SupervisedTask`. A component exposes data to the HTTP API through
@@ -12,10 +12,9 @@ import logging
 import socket
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import httpx
 
@@ -24,14 +23,14 @@ from executors.agent.state_db import StateDbError
 from executors.storage.disk_errors import find_underlying_disk_error
 from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.server import create_http_server
+from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_connections_to_open_file_limit
 from ringrift_cluster.connections.voters import VoterConnection
-from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
-from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
+from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, BlockedLoopDetector, NodeShutdown
-from ringrift_cluster.node.local_agent import LocalAgent
+from ringrift_cluster.node.local_agent import LocalAgent, NodeAgents
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.server import TunnelServer
@@ -44,6 +43,17 @@ log = logging.getLogger("ringrift.node")
 
 #: Timeout for stopping an agent that leaves its jobs running.
 AGENT_STOP_TIMEOUT_S = 2.0
+
+
+class NodeContext(NamedTuple):
+    """The parts of a node from which an extension builds its components."""
+
+    config: NodeConfig
+    is_voter: bool
+    services: Services
+    agents: NodeAgents
+    diagnostics: NodeDiagnosticsRunner
+    http: httpx.AsyncClient
 
 
 class NodeComponent:
@@ -61,6 +71,10 @@ class NodeComponent:
 
     async def stop(self, request: ShutdownRequest) -> None:
         """Stop the component gracefully. All background tasks are still running at this point."""
+
+
+#: Creates the components that an extension adds to a node.
+ComponentFactory = Callable[[NodeContext], Iterable[NodeComponent]]
 
 
 class BackgroundTasks(NodeComponent):
@@ -190,15 +204,6 @@ class FollowerTunnel(SupervisedTask):
         await self._client.wait_for_in_flight_responses()
 
 
-class AutoscalerComponent(SupervisedTask):
-    """Runs the autoscaler, which launches and terminates machines while this node is the leader."""
-
-    def __init__(self, services: Services, scaler: Autoscaler) -> None:
-        report = TaskReport("scaling")
-        super().__init__(report.name, partial(scaler.run, report), scaler.metrics, report)
-        services.scaling = lambda: scaler.decision
-
-
 class MetricsHistoryComponent(SupervisedTask):
     """Records the metrics history and derives trend alerts from it."""
 
@@ -259,15 +264,3 @@ class AgentComponent(SupervisedTask):
             log.error(
                 "event=agent_left_behind detail=%s", f"the agent's disk did not respond for {AGENT_STOP_TIMEOUT_S:g} s"
             )
-
-
-class SshAgentsComponent(SupervisedTask):
-    """Runs the agents for SSH hosts."""
-
-    def __init__(self, gateway: Gateway) -> None:
-        super().__init__("hosts", gateway.run, gateway.metrics)
-        self._gateway = gateway
-
-    async def stop(self, request: ShutdownRequest) -> None:
-        if request.stop_jobs:
-            await self._gateway.stop()

@@ -11,7 +11,7 @@ import shutil
 import signal
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,8 +23,10 @@ from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.ephemeral import keep_temporary_dir_across_restart
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
 from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
+from ringrift_cluster.node.assembly import LoadedExtensions, load_extensions
 from ringrift_cluster.node.disk_space import free_space_before_node_starts
 from ringrift_cluster.node.disk_wait import wait_for_disk
+from ringrift_cluster.node.extension import Extension
 from ringrift_cluster.node.file_permissions import restrict_data_dir_permissions
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from ringrift_cluster.node.network_file_systems import check_data_dir_mount
@@ -38,15 +40,16 @@ from statemachine.replica import ReplicaError
 log = logging.getLogger("ringrift.node")
 
 
-def serve(config: NodeConfig) -> int:
+def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
     """Run a node until it shuts down, and return the exit code of the process."""
     log_format.configure_logging(config.node_id, config.log_level)
+    loaded_extensions = load_extensions(extensions)  # The tuning must follow all imports.
     interpreter_tuning.tune_interpreter()
     if config.bucket is not None:
         interpreter_tuning.use_single_malloc_arena()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
-        outcome = _run_node_or_wait_for_bind_address(config)
+        outcome = _run_node_or_wait_for_bind_address(config, loaded_extensions)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
@@ -69,11 +72,11 @@ class NodeExitResult(NamedTuple):
     is_handed_over: bool = False
 
 
-def _run_node_or_wait_for_bind_address(config: NodeConfig) -> NodeExitResult:
+def _run_node_or_wait_for_bind_address(config: NodeConfig, extensions: LoadedExtensions) -> NodeExitResult:
     """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
     has_listened = address_wait.has_bound_address_before(config, has_run=_was_data_dir_used_before(config.data_dir))
     try:
-        return _run_node_and_wait_out_disk_error(config)
+        return _run_node_and_wait_out_disk_error(config, extensions)
     except (SetupError, PortTaken) as error:
         if not address_wait.is_address_unavailable_error(error.__cause__):
             raise
@@ -84,14 +87,13 @@ def _run_node_or_wait_for_bind_address(config: NodeConfig) -> NodeExitResult:
     return NodeExitResult(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
 
 
-def _run_node_and_wait_out_disk_error(config: NodeConfig) -> NodeExitResult:
+def _run_node_and_wait_out_disk_error(config: NodeConfig, extensions: LoadedExtensions) -> NodeExitResult:
     """Run the node until it shuts down. After a transient disk error, wait for it to clear and request a restart."""
     try:
         with _lock_data_dir(config), _open_http_socket(config) as listener:
             address_wait.record_bind_result(config, worked=True)
-            return asyncio.run(
-                _run_node_restarting_on_role_change(config.copy_with_assigned_port(listener.getsockname()[1]), listener)
-            )
+            bound_config = config.copy_with_assigned_port(listener.getsockname()[1])
+            return asyncio.run(_run_node_restarting_on_role_change(bound_config, extensions, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_underlying_disk_error(error, config.data_dir)
         if disk_error is None:
@@ -184,13 +186,15 @@ def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
         yield listener
 
 
-async def _run_node_restarting_on_role_change(config: NodeConfig, listener: socket.socket) -> NodeExitResult:
+async def _run_node_restarting_on_role_change(
+    config: NodeConfig, extensions: LoadedExtensions, listener: socket.socket
+) -> NodeExitResult:
     """Run the node, and start it again in the new role whenever the cluster changes its role. Raises SetupError."""
     role, learner_log = determine_initial_role(config), None
     while True:
         # Duplicate the socket because the server closes it. New connections queue until the next server starts.
         server_socket = listener.dup()
-        node = Node(config, server_socket, role, learner_log)
+        node = Node(config, server_socket, role, extensions, learner_log)
         try:
             code = await node.run()
         except VoterRemoved as removed:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
+import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
@@ -177,3 +178,13 @@ def _list_paths_a_word_may_name(word: str) -> Iterator[str]:
         if "/" not in path and not path.startswith("."):
             module = path.replace(".", "/")
             yield from (module, f"{module}.py")
+
+
+class ProjectUpdateResult(msgspec.Struct, frozen=True):
+    """The result of `projects update`: the code version that new jobs use."""
+
+    project: str
+    version: ProjectVersion
+    #: Whether the version differs from the previously selected version.
+    new: bool
+    notes: list[str]

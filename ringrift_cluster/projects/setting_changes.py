@@ -10,8 +10,8 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from ringrift_cluster.extensions.learner.game_module_settings import is_game_module_template
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
+from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.projects.manifest import derive_project_name, hash_checkout_path
 from ringrift_cluster.projects.requirements import StageRequirements, read_stage_requirements
 from ringrift_cluster.protocol.settings import SettingView

@@ -17,8 +17,6 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs
-from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
@@ -29,6 +27,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.results import machine as hardware
+from tests.support.extensions import ALL_POLICIES, collect_all_alerts
 from tests.support.large_states import HARNESS, ClusterSize, build_aged_state, list_config_keys
 
 PASSES = 5
@@ -71,12 +70,12 @@ def main() -> None:
     machine = aged_state(options.models, options.files)
     # A node freezes its loaded state too, so that full collections do not scan it.
     gc.freeze()
-    controllers = {name: controller for name, (controller, _) in POLICIES.items()}
+    controllers = {name: controller for name, (controller, _) in ALL_POLICIES.items()}
     print("| controller | median, ms | maximum, ms |\n|---|---|---|")
     for name, controller in {
         **controllers,
         "target_elo": collect_rating_inputs,
-        "alerts": collect_active_alerts,
+        "alerts": collect_all_alerts,
     }.items():
         times = pass_times_ms(machine, controller)
         print(f"| {name} | {statistics.median(times):.1f} | {max(times):.1f} |")

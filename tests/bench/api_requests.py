@@ -30,6 +30,7 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -43,6 +44,7 @@ def serve(port_of: socket.socket, folder: str) -> None:
     replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))
     services = Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=NoHeartbeats(),
         agent=lambda: AgentStatus(True),
         files=NodeFileServices(BlobStore(Path(folder)), JobLogReader(Path(folder))),

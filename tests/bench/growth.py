@@ -26,7 +26,6 @@ from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
-from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
@@ -36,6 +35,7 @@ from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.api_requests import NoHeartbeats
 from tests.bench.results import machine
+from tests.support.extensions import ALL_POLICIES, EXTENSION_PARTS
 from tests.support.large_states import ClusterSize, build_large_state, list_config_keys
 from tests.support.memory_replica import MemoryReplica
 
@@ -101,6 +101,7 @@ class Bench:
         self.number = 0
         self.services = Services(
             replica=self.replica,
+            extensions=EXTENSION_PARTS,
             heartbeats=NoHeartbeats(),
             agent=lambda: AgentStatus(True),
             files=NodeFileServices(BlobStore(folder), JobLogReader(folder)),
@@ -157,7 +158,7 @@ async def costs(size: ClusterSize, only: str) -> dict[str, Cost]:
 
 
 def _policies() -> Iterator[tuple[str, Callable[[State], object]]]:
-    yield from ((f"policy {name}", policy) for name, (policy, _) in POLICIES.items())
+    yield from ((f"policy {name}", policy) for name, (policy, _) in ALL_POLICIES.items())
     yield "alarms", find_state_alerts
     yield "figures of a minute", collect_state_metrics
 

@@ -38,6 +38,7 @@ from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.queries import ResolvedInput
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.storage_nodes import run_storage_maintenance, serve_storage_nodes
 
@@ -49,6 +50,7 @@ def serve(root: Path, listener: socket.socket) -> None:
     replica = MemoryReplica("a")
     services = Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         files=NodeFileServices(BlobStore(root), JobLogReader(root)),

@@ -8,8 +8,10 @@ import pytest
 
 from executors.agent.interactive import trial
 from ringrift_cluster.api import app as api
+from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.routing import ApiRoute
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from tests.support.extensions import EXTENSION_PARTS
 
 
 @pytest.fixture
@@ -34,10 +36,11 @@ def shared_api_routes() -> Iterator[None]:
     """Share the routes among all applications, because creating the aliases takes longer than most requests."""
     list_routes = api.list_api_routes
     default_routers = api.ROUTERS
-    default_routes = list_routes()
+    default_routes = list_routes(EXTENSION_PARTS)
 
-    def list_shared_routes() -> list[ApiRoute]:
-        return default_routes if default_routers is api.ROUTERS else list_routes()
+    def list_shared_routes(extensions: ExtensionParts) -> list[ApiRoute]:
+        is_default = default_routers is api.ROUTERS and extensions is EXTENSION_PARTS
+        return default_routes if is_default else list_routes(extensions)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(api, "list_api_routes", list_shared_routes)

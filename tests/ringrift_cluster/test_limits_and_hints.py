@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from executors.workloads import cma_es
 from ringrift_cluster.api import forward
-from ringrift_cluster.cli.commands.fleet import Autoscaling, describe_when_machine_terminates
+from ringrift_cluster.cli.commands.fleet import Autoscaling
+from ringrift_cluster.extensions.autoscaler.commands import describe_when_machine_terminates
 from ringrift_cluster.extensions.ssh_hosts.routes import parse_participants
 from ringrift_cluster.monitoring import history_metrics
 from ringrift_cluster.projects import manifest

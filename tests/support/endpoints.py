@@ -9,6 +9,7 @@ from ringrift_cluster.api import openapi
 from ringrift_cluster.api.app import list_api_routes
 from ringrift_cluster.api.routing import ApiRoute
 from statemachine.types import Scope
+from tests.support.extensions import EXTENSION_PARTS
 
 
 @dataclass(frozen=True)
@@ -65,4 +66,4 @@ class Endpoint:
         return next(iter(self.shown.values()))[openapi.JSON]["example"]
 
 
-ENDPOINTS = [Endpoint(route) for route in list_api_routes() if route.include_in_schema]
+ENDPOINTS = [Endpoint(route) for route in list_api_routes(EXTENSION_PARTS) if route.include_in_schema]

@@ -25,6 +25,7 @@ from statemachine.machine import StateMachine
 from statemachine.replica import CommittedProposal
 from statemachine.snapshot_format import build_header, freeze_state, write
 from statemachine.types import Beat
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.streaming_transport import Pipe, Streaming
 
@@ -176,6 +177,7 @@ def build_services(replica: FakeVoter, urls: dict[str, str], *, token: str | Non
     """Build the services that a node passes to its HTTP application."""
     return Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=replica,
         agent=lambda: AgentStatus(True),
         voters=urls,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 MODULE = "ringrift_cluster"
 #: The modules that a node imports before it is ready.
-IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", __name__]
+IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", "tests.support.extensions", __name__]
 
 
 class Preloaded:

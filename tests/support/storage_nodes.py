@@ -36,6 +36,7 @@ from statemachine.queries import ResolvedInput, resolve_input
 from statemachine.schema.artifacts import Artifact
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
@@ -133,6 +134,7 @@ class StorageNode:
         replica.machine = site.cluster.machine
         self.services = Services(
             replica=replica,
+            extensions=EXTENSION_PARTS,
             heartbeats=DirectHeartbeats(replica),
             agent=lambda: AgentStatus(healthy=True),
             files=NodeFileServices(

@@ -8,8 +8,7 @@ from collections.abc import Collection
 from executors.jobs.templates import used_parameter_names
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
-from ringrift_cluster.extensions.learner.game_defects import list_game_defects
-from ringrift_cluster.extensions.searches.inputs import list_unused_names
+from ringrift_cluster.controllers.work_defaults import list_unused_names
 from ringrift_cluster.protocol.setting_fields import PARAMS, list_stage_paths
 from statemachine import queries
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -19,7 +18,23 @@ from statemachine.state import State
 
 def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
     """Return the warnings for writing the setting of a new or an existing config."""
-    return [*_describe_ineffective_changes(state, key, new_config), *list_game_defects(new_config)]
+    config = state.config(key)
+    if config is None or not (reason := _explain_why_first_model_is_fixed(state, key)):
+        return []
+    old_values = read_configured_initial_params(state, config)
+    used_values = read_first_model_params(state, queries.champion_digest(state, key), config)
+    changes = {
+        path: value
+        for path, value in read_configured_initial_params(state, new_config).items()
+        if value not in (old_values.get(path), used_values.get(path))
+    }
+    if not changes:
+        return []
+    advice = f"run `ringrift-node branch start {key} NAME {_format_assignments(changes)}`"
+    # Without a record of the first model, a branch can be compared only with the parent's setting.
+    if restored := {path: old_values[path] for path in changes if path in old_values and path not in used_values}:
+        advice = f"run `ringrift-node configs set {key} {_format_assignments(restored)}`, and then {advice}"
+    return [f"changing {', '.join(changes)} has no effect on {key}, because {reason}; to train a new network, {advice}"]
 
 
 def list_pacing_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> list[str]:
@@ -62,26 +77,6 @@ def _find_receiving_template_name(state: State, setting: str, path: str) -> str:
         if path == f"{stage_path}.{PARAMS}" or path.startswith(f"{name}.params_by_games."):
             return config.stages[name].template
     return ""
-
-
-def _describe_ineffective_changes(state: State, key: str, new_config: GameConfig) -> list[str]:
-    config = state.config(key)
-    if config is None or not (reason := _explain_why_first_model_is_fixed(state, key)):
-        return []
-    old_values = read_configured_initial_params(state, config)
-    used_values = read_first_model_params(state, queries.champion_digest(state, key), config)
-    changes = {
-        path: value
-        for path, value in read_configured_initial_params(state, new_config).items()
-        if value not in (old_values.get(path), used_values.get(path))
-    }
-    if not changes:
-        return []
-    advice = f"run `ringrift-node branch start {key} NAME {_format_assignments(changes)}`"
-    # Without a record of the first model, a branch can be compared only with the parent's setting.
-    if restored := {path: old_values[path] for path in changes if path in old_values and path not in used_values}:
-        advice = f"run `ringrift-node configs set {key} {_format_assignments(restored)}`, and then {advice}"
-    return [f"changing {', '.join(changes)} has no effect on {key}, because {reason}; to train a new network, {advice}"]
 
 
 def _explain_why_first_model_is_fixed(state: State, key: str) -> str:

@@ -8,7 +8,7 @@ from ringrift_cluster.api.admission.work import validate_item_against_template
 from ringrift_cluster.api.attribution import admit_command
 from ringrift_cluster.api.authorizer import Authorizer, Caller
 from ringrift_cluster.api.reads import build_unknown_config_error
-from ringrift_cluster.extensions.searches.inputs import build_sample_evaluation
+from ringrift_cluster.controllers.search_items import build_sample_evaluation
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Command, Effect, unwrap_command
 from statemachine.commands.plans import RecordPlanGames, StartPlan

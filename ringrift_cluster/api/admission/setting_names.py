@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterator, Mapping
 from msgspec import Struct
 
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.controllers.manager import POLICIES
 from statemachine import settings as st
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
@@ -19,17 +18,17 @@ WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
 FILE_KINDS = ("default", "model", "games", "records", "training-state", "checkpoint")
 
 
-def explain_misspelled_name(name: str, level: int) -> str:
+def explain_misspelled_name(name: str, level: int, controllers: Collection[str]) -> str:
     """Return an error message with a suggestion if `name` is a misspelled setting name, or an empty string."""
     group, separator, key = name.partition("/")
-    if group == "controller" and key and key not in POLICIES:
+    if group == "controller" and key and key not in controllers:
         if key in ("scaling", "autoscaling"):
             return (
                 f"unknown controller {key!r}; "
                 "to disable autoscaling, run `ringrift-node settings change autoscaling enabled=false`"
             )
-        suggestion = _format_did_you_mean_hint(key, POLICIES, prefix="controller/")
-        return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(POLICIES))}"
+        suggestion = _format_did_you_mean_hint(key, controllers, prefix="controller/")
+        return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(controllers))}"
     groups = settings_codec.setting_groups_at_level(level)
     if group not in settings_codec.GROUPS and (
         suggestion := _format_did_you_mean_hint(group, groups, suffix=separator + key)

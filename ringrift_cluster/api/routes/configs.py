@@ -17,7 +17,8 @@ from ringrift_cluster.api.admission.config_parameters import (
 )
 from ringrift_cluster.api.admission.config_sizes import format_automatic_sizes
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.model_rows import build_head_view
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
@@ -25,7 +26,6 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
-from ringrift_cluster.extensions.learner.game_defects import list_game_defects
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,
@@ -64,16 +64,21 @@ async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
     """
 
     def read_view(state: State, key: str) -> ConfigView | None:
-        return _build_config_view(state, key) if state.config(key) else None
+        return _build_config_view(state, key, call.services.extensions) if state.config(key) else None
 
     views = await read_state_per_key(call, lambda state: [*state.configs()], read_view, query)
     return ConfigList([view for view in views if view is not None])
 
 
 @router.get("/configs/{name:any}", dependencies=[READ])
-def get_config(state: CurrentState, name: str, query: Query[View]) -> ConfigView:
+async def get_config(call: CurrentCall, name: str, query: Query[View]) -> ConfigView:
     """Get a config with its pause, its limits and the values that can be set."""
-    view = _build_config_view(state, name)
+    extensions = call.services.extensions
+    return await read_state(call, lambda state: _build_view_with_parameters(state, name, extensions), query)
+
+
+def _build_view_with_parameters(state: State, name: str, extensions: ExtensionParts) -> ConfigView:
+    view = _build_config_view(state, name, extensions)
     config = state.configs()[name]
     parameters = ConfigParameters(state, replace(state.stored_configs[name], enabled=view.enabled))
     champion = queries.champion_digest(state, name)
@@ -115,7 +120,7 @@ def _list_overridden_paths(
     return overridden_paths
 
 
-def _build_config_view(state: State, key: str) -> ConfigView:
+def _build_config_view(state: State, key: str, extensions: ExtensionParts) -> ConfigView:
     """Return a config without its parameters. Raises Problem if it does not exist."""
     config = state.config(key)
     if config is None:
@@ -146,7 +151,7 @@ def _build_config_view(state: State, key: str) -> ConfigView:
         overrides=config_changes.list_overrides(state, key),
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,
-        warnings=list_game_defects(config),
+        warnings=extensions.check_config(config),
         network=build_network_view(state, key),
         head=build_head_view(state, key),
     )
@@ -155,8 +160,16 @@ def _build_config_view(state: State, key: str) -> ConfigView:
 async def _build_response(
     call: RequestContext, key: str, values: list[ChangedValue], warnings: list[str], *, changed: bool
 ) -> ConfigChanged:
-    view = await read_state(call, partial(_build_config_view, key=key), _LATEST)
+    view = await read_state(call, partial(_build_config_view, key=key, extensions=call.services.extensions), _LATEST)
     return ConfigChanged(config=view, changed=changed, values=values, warnings=warnings)
+
+
+async def _build_change_response(
+    call: RequestContext, key: str, change: config_changes.PreparedChange, *, changed: bool
+) -> ConfigChanged:
+    """Return the result of a change, whose warnings include those about the resulting config."""
+    response = await _build_response(call, key, change.values, change.warnings, changed=changed)
+    return replace(response, warnings=[*response.warnings, *response.config.warnings])
 
 
 @router.post("/configs/create", dependencies=[ADMIN])
@@ -170,7 +183,7 @@ async def create_config(call: CurrentCall, body: Body[NewConfig]) -> ConfigChang
         if problem.code == Code.CONFLICT and exists:
             raise Problem(Code.CONFLICT, f"the config {body.config} already exists; choose another name") from None
         raise
-    return await _build_response(call, body.config, change.values, change.warnings, changed=True)
+    return await _build_change_response(call, body.config, change, changed=True)
 
 
 @router.post("/configs/set", dependencies=[ADMIN])
@@ -194,7 +207,7 @@ async def set_config_values(call: CurrentCall, body: Body[ConfigChange]) -> Conf
             changed = any(
                 value.old != value.new or (value.new and value.path in LIMIT_NAMES.values()) for value in change.values
             )
-            return await _build_response(call, body.config, change.values, change.warnings, changed=changed)
+            return await _build_change_response(call, body.config, change, changed=changed)
 
 
 @router.post("/configs/pause", dependencies=[ADMIN])
@@ -239,7 +252,8 @@ async def resume_config(call: CurrentCall, body: Body[ConfigResumption]) -> Conf
         if state.cluster.paused:
             warnings.append("no job starts while the whole cluster is paused; run `ringrift-node resume`")
         values = config_limits.describe_limit_changes(state, key, limits, is_resuming=True)
-        return _build_config_view(state, key), values, warnings, state.cluster.supports(CONFIG_CONTROLS)
+        view = _build_config_view(state, key, call.services.extensions)
+        return view, values, warnings, state.cluster.supports(CONFIG_CONTROLS)
 
     view, values, warnings, has_controls = await read_state(call, prepare, _LATEST)
     if has_controls or limits:

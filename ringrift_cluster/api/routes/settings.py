@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 
 import msgspec
 from fastapi import APIRouter
@@ -13,7 +14,7 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement, read_feature_level
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
@@ -21,7 +22,6 @@ from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.config.ssh_addresses import parse_host_address
 from ringrift_cluster.controllers import work_defaults
-from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting, decode_untyped_json
 from ringrift_cluster.protocol.problems import Problem
@@ -53,10 +53,10 @@ def build_setting_view(setting: Setting, level: int) -> SettingView:
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
-def build_default_setting_view(name: str, level: int) -> SettingView | None:
+def build_default_setting_view(name: str, level: int, controllers: Collection[str] = ()) -> SettingView | None:
     """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
-    if group == "controller" and key in POLICIES:
+    if group == "controller" and key in controllers:
         return SettingView(name, Raw(msgspec.json.encode(convert_to_feature_level(st.Controller(), level))), 0, "", 0)
     if name in settings_codec.KEYED or name not in settings_codec.setting_groups_at_level(level):
         return None
@@ -82,10 +82,15 @@ async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
 
 
 @router.get("/settings/{name:any}", dependencies=[READ])
-def get_setting(state: CurrentState, name: str, query: Query[View]) -> SettingView:
+async def get_setting(call: CurrentCall, name: str, query: Query[View]) -> SettingView:
     """Get a cluster setting."""
+    controllers = call.services.extensions.all_policies
+    return await read_state(call, lambda state: _require_setting_view(state, name, controllers), query)
+
+
+def _require_setting_view(state: State, name: str, controllers: Collection[str]) -> SettingView:
     setting, level = state.settings.get(name), state.cluster.feature_level
-    view = build_setting_view(setting, level) if setting else build_default_setting_view(name, level)
+    view = build_setting_view(setting, level) if setting else build_default_setting_view(name, level, controllers)
     if view is None:
         group = name.partition("/")[0]
         if (
@@ -109,7 +114,7 @@ def get_setting(state: CurrentState, name: str, query: Query[View]) -> SettingVi
         suggestion = (
             ""
             if name in groups
-            else similar_ids_hint(name, [*groups, *(f"controller/{key}" for key in POLICIES), *state.settings])
+            else similar_ids_hint(name, [*groups, *(f"controller/{key}" for key in controllers), *state.settings])
         )
         raise Problem(Code.NOT_FOUND, f"unknown setting {name!r}{suggestion}; valid setting names are {valid_names}")
     return view
@@ -122,7 +127,7 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
     """
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if reason := setting_names.explain_misspelled_name(name, level):
+    if reason := setting_names.explain_misspelled_name(name, level, call.services.extensions.all_policies):
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
@@ -151,6 +156,7 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         if reason := await read_state(call, lambda state: work_defaults.describe_invalid_stage_params(state, config)):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
         warnings = await read_state(call, lambda state: list_config_warnings(state, name.partition("/")[2], config))
+        warnings += call.services.extensions.check_config(config)
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded
         if reason := await read_state(
@@ -196,7 +202,8 @@ async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outco
         raise Problem(
             Code.INVALID, f"removing the setting {name} {format_feature_level_requirement(required_level, level)}"
         )
-    if not stored and (reason := setting_names.explain_misspelled_name(name, level)):
+    controllers = call.services.extensions.all_policies
+    if not stored and (reason := setting_names.explain_misspelled_name(name, level, controllers)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated
 
@@ -27,6 +28,7 @@ from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged, ConfigView, match_parameter_paths
 from ringrift_cluster.protocol.overview import ConfigOverview
+from statemachine.settings import codec as settings_codec
 from statemachine.settings.branches import INITIAL
 
 app = Group(
@@ -133,3 +135,35 @@ def _format_change(result: ConfigChanged) -> Iterable[Printable]:
         yield "work that is queued from now on uses the new values"
     if view.paused:
         yield f"{view.config} is paused; run `ringrift-node resume {view.config}` to continue"
+
+
+def copy_config(
+    call: CliContext,
+    config: Config,
+    name: Annotated[str, Argument(help="Name of the new config.")],
+    values: Annotated[list[str] | None, Argument(help="NAME=VALUE, as for `configs set`.")] = None,
+    by: By = "cli",
+) -> None:
+    """Copy a config's settings, and train the copy from scratch.
+
+    Training starts immediately. Models and games are not copied; to continue from the champion, use `branch start`.
+    """
+    validate_config_name(name)
+    new_values = parse_assignments(values or ())
+    call.emit(call.client.config_create(name, new_values, copy_of=config, by=by), _format_created_copy)
+
+
+def _format_created_copy(result: ConfigChanged) -> Iterable[str]:
+    yield f"{result.config.config} is created"
+    yield from format_changed_values(result)
+    yield f"run `ringrift-node configs show {result.config.config}` to follow the training"
+
+
+def validate_config_name(name: str) -> None:
+    # Dots are excluded because they separate an experiment branch from its config.
+    if len(name) > settings_codec.MAX_KEY or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]*", name):
+        raise fail(
+            f"invalid config name {name!r}: expected up to {settings_codec.MAX_KEY} letters, digits, hyphens and "
+            "underscores, such as hex7.",
+            EXIT_USAGE,
+        )

@@ -37,7 +37,6 @@ from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
-from ringrift_cluster.extensions.learner.export_model import export_model
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
@@ -268,9 +267,6 @@ def download_model(
         call.emit(
             DownloadedModel(str(file), row.digest, row.generation, size), lambda _: [f"{file}: g{row.generation}"]
         )
-
-
-app.command("export")(export_model)
 
 
 @app.command("add")

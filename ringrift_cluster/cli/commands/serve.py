@@ -1,4 +1,4 @@
-"""The commands `serve` and `demo`: run one node, or a whole cluster on this machine."""
+"""The command `serve`, which runs a node on this machine."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Annotated, Any, get_args
 from click.exceptions import Exit
 from pydantic import SecretStr
 
+from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.config.derived_config import load_node_config
@@ -47,7 +48,7 @@ def start_node(config: Path | None, **settings: Any) -> None:
         configuration = load_node_config(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
-    raise Exit(run_node(configuration))
+    raise Exit(run_node(configuration, get_extensions()))
 
 
 def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
@@ -75,42 +76,3 @@ def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
 
 # The options of a command are read from its signature.
 start_node.__signature__ = inspect.Signature([*_build_options_from_node_settings()])  # type: ignore[attr-defined]
-
-
-def run_demo_cluster(
-    data_dir: Annotated[Path, Option(help="Directory for the data of all demo nodes.")] = Path(".demo"),
-    fresh: Annotated[bool, Option("--fresh", help="Delete the old cluster and start a new one.")] = False,
-    until_promotions: Annotated[
-        int | None, Option(help="Exit with code 0 after this many model promotions.", min=1)
-    ] = None,
-    minutes: Annotated[
-        float | None,
-        Option(help="Stop after this many minutes. The exit code is 1 if --until-promotions was not reached."),
-    ] = None,
-    voters: Annotated[int, Option(help="Number of voting nodes.", min=1, max=7)] = 3,
-    followers: Annotated[int, Option(help="Number of non-voting nodes.", min=0, max=64)] = 2,
-    base_port: Annotated[int, Option(help="First port of the range that the nodes use.")] = 8770,
-    headless: Annotated[
-        bool, Option("--headless", help="Print occasional status lines instead of the live display.")
-    ] = False,
-) -> None:
-    """Run a demo cluster that trains on this machine.
-
-    Press Ctrl-C to stop the demo. The next run resumes where it stopped.
-
-    Exit codes: 0 if the demo was stopped or reached --until-promotions; 1 if it did not reach them in time; 2 if it
-    could not start.
-    """
-    from ringrift_cluster.extensions.demo import DemoOptions, run_demo
-
-    options = DemoOptions(
-        data_dir=data_dir,
-        fresh=fresh,
-        until_promotions=until_promotions,
-        minutes=minutes,
-        voters=voters,
-        followers=followers,
-        base_port=base_port,
-        headless=headless,
-    )
-    raise Exit(run_demo(options))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import gc
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import is_dataclass
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -16,12 +16,17 @@ from click.core import ParameterSource
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.parameters import Argument, build_click_parameter
 
+if TYPE_CHECKING:
+    from ringrift_cluster.node.extension import Extension
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 #: Read-only commands, which accept `--watch`.
 WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "cost", "history", "channels"}
 #: Commands whose `--config` option can also be given as the last positional argument.
 CONFIG_LAST = {"list", "add", "start"}
+#: The key under which the application stores its optional features in the context's `meta`.
+EXTENSIONS_KEY = "ringrift.extensions"
 
 
 class Command(click.Command):
@@ -149,6 +154,12 @@ class Command(click.Command):
             gc.freeze()
             gc.enable()
         return super().invoke(ctx)
+
+
+def get_extensions() -> Sequence[Extension]:
+    """Return the optional features of the application whose command is running."""
+    extensions: Sequence[Extension] = click.get_current_context().meta[EXTENSIONS_KEY]
+    return extensions
 
 
 class Group(click.Group):

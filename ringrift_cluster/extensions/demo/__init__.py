@@ -2,6 +2,18 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.extensions.demo.session import DemoOptions, run_demo
+from typing import TYPE_CHECKING
 
-__all__ = ["DemoOptions", "run_demo"]
+from ringrift_cluster.node.extension import Extension
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class DemoExtension(Extension):
+    command_paths = ("demo",)
+
+    def load_command(self, path: str) -> Callable[..., object]:
+        from ringrift_cluster.extensions.demo.command import run_demo_cluster
+
+        return run_demo_cluster

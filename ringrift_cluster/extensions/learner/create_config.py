@@ -1,8 +1,7 @@
-"""`configs create` and `configs copy`, which start training an OpenSpiel game or a copy of a config."""
+"""`configs create`, which starts training an OpenSpiel game or a copy of a config."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
@@ -13,17 +12,17 @@ from msgspec.structs import replace
 from executors.game_rules import openspiel_rules, python_games
 from executors.text.plurals import format_count
 from ringrift_cluster.api.feature_levels import format_feature_level_requirement
-from ringrift_cluster.cli.commands.configs import parse_assignments
+from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, Config, fail
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
-from ringrift_cluster.config import network_sizes
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, openspiel_settings
+from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.protocol.configs import ConfigChanged
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
 from statemachine.settings import codec as settings_codec
@@ -85,7 +84,7 @@ def create_config(
     An OpenSpiel game must have perfect information and no chance. This machine and all nodes that run jobs need the
     package extra `openspiel`.
     """
-    _validate_config_name(name)
+    validate_config_name(name)
     new_values = parse_assignments(values or ())
     sizes = {"channels": channels, "blocks": blocks, "simulations": simulations}
     given_sizes = {field: value for field, value in sizes.items() if value is not None}
@@ -104,27 +103,7 @@ def create_config(
     elif gpu or given_sizes:
         raise fail(f"--{next(iter(given_sizes), 'gpu')} requires --openspiel; use NAME=VALUE instead.", EXIT_USAGE)
     else:
-        call.emit(call.client.config_create(name, new_values, copy_of=copy_of, by=by), _format_created_copy)
-
-
-def copy_config(
-    call: CliContext,
-    config: Config,
-    name: Annotated[str, Argument(help="Name of the new config.")],
-    values: Annotated[list[str] | None, Argument(help="NAME=VALUE, as for `configs set`.")] = None,
-    by: By = "cli",
-) -> None:
-    """Copy a config's settings, and train the copy from scratch.
-
-    Training starts immediately. Models and games are not copied; to continue from the champion, use `branch start`.
-    """
-    create_config(call, name, values, copy_of=config, by=by)
-
-
-def _format_created_copy(result: ConfigChanged) -> Iterable[str]:
-    yield f"{result.config.config} is created"
-    yield from format_changed_values(result)
-    yield f"run `ringrift-node configs show {result.config.config}` to follow the training"
+        copy_config(call, copy_of, name, values, by)
 
 
 def _create_openspiel_config(
@@ -157,7 +136,7 @@ def _create_openspiel_config(
         sizes = replace(defaults, **given_sizes)
         config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu, level=feature_level)
         if feature_level >= NETWORK_GROWTH:
-            config = network_sizes.enable_growth(config, sizes, facts.cells)
+            config = enable_growth(config, sizes, facts.cells)
         return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
 
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
@@ -228,16 +207,6 @@ def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: i
             f"that is created at feature level {OPENSPIEL_CORRECTIONS}; the cluster is at level {level}"
         )
     return [f"warning: {warning}" for warning in warnings]
-
-
-def _validate_config_name(name: str) -> None:
-    # Dots are excluded because they separate an experiment branch from its config.
-    if len(name) > settings_codec.MAX_KEY or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]*", name):
-        raise fail(
-            f"invalid config name {name!r}: expected up to {settings_codec.MAX_KEY} letters, digits, hyphens and "
-            "underscores, such as hex7.",
-            EXIT_USAGE,
-        )
 
 
 def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct, by: str) -> bool:

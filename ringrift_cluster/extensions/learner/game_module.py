@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unauthorized
-from ringrift_cluster.extensions.learner import game_module_settings
+from ringrift_cluster.extensions.learner import game_module_check, game_module_settings
 from ringrift_cluster.projects import game_modules, setting_changes
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
@@ -69,8 +69,8 @@ def pack_and_check_module(module: Path, rules: str) -> Iterator[CheckedGameModul
     with tempfile.TemporaryDirectory(prefix="ringrift-game-") as temp_dir:
         try:
             packed = game_modules.pack_game_module(module, Path(temp_dir))
-            tree = game_modules.unpack_game_module(packed.file, Path(temp_dir, "tree"))
-            report = game_modules.check_game(module, tree, rules)
+            tree = game_module_check.unpack_game_module(packed.file, Path(temp_dir, "tree"))
+            report = game_module_check.check_game(module, tree, rules)
         except BadProject as error:
             raise fail(f"{error}.", EXIT_USAGE) from None
         assert report.properties is not None  # A full check that succeeds reports them.

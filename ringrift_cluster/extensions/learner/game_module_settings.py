@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.game_rules.python_games import MODULE_VARIABLE
+from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL, build_openspiel_job_templates
 from statemachine.settings.game_configs import GameConfig, Stage
@@ -15,11 +15,6 @@ _INTERACTIVE_TEMPLATES = {
     "show": Template(argv=("{python}", "-m", f"{WORKLOADS}.show", "{games}", "{number}")),
     "play": Template(argv=("{python}", "-m", f"{WORKLOADS}.play", "{config}", "{model}")),
 }
-
-
-def is_game_module_template(template: Template) -> bool:
-    """Return whether a template runs a built-in program with a user's game."""
-    return bool(template.project) and MODULE_VARIABLE in template.env
 
 
 def build_game_module_templates(project: str) -> dict[str, Template]:

@@ -13,9 +13,10 @@ import msgspec
 from executors.game_rules.python_game_check import GameReport
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.extensions.learner import game_module
+from ringrift_cluster.extensions.learner import game_module, game_module_check
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL
 from ringrift_cluster.projects import game_modules, manifest, setting_changes
+from ringrift_cluster.projects.code_versions import ProjectUpdateResult
 from ringrift_cluster.projects.game_modules import is_python_file_name
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.project_paths import is_same_directory, normalize_project_path
@@ -29,6 +30,18 @@ class GameProject(NamedTuple):
     name: str
     #: The local file or directory with the game.
     module: Path
+
+
+def update_if_game_project(
+    client: Client, settings: Settings, path: Path | None, name: str, *, trial: bool | None
+) -> ProjectUpdateResult | None:
+    """Update the game that the arguments of `projects update` refer to, if any. Raises BadProject."""
+    game = find_game_project(settings, path, name)
+    if game is None:
+        return None
+    if trial is False:
+        raise BadProject("a game module is always checked before it is uploaded; omit --no-try")
+    return ProjectUpdateResult(game.name, *update_game_project(client, settings, game))
 
 
 def find_game_project(settings: Settings, given_path: Path | None, project: str) -> GameProject | None:
@@ -97,9 +110,10 @@ def update_game_project(
             # After a restore, the cluster may list replicas that no longer exist.
             client.upload(packed.file, kind=PROJECT)
             return packed.version, False, notes
-        tree = game_modules.unpack_game_module(packed.file, Path(temp_dir, "tree"))
+        tree = game_module_check.unpack_game_module(packed.file, Path(temp_dir, "tree"))
         reports = {
-            rules: game_modules.check_game(game.module, tree, rules) for rules in _list_game_strings(settings, configs)
+            rules: game_module_check.check_game(game.module, tree, rules)
+            for rules in _list_game_strings(settings, configs)
         }
         notes += dict.fromkeys(_compare_with_version(client, versions.selected, reports, game, Path(temp_dir)))
         game_module.upload_game_version(client, game.name, game.module, packed)
@@ -122,8 +136,8 @@ def _compare_with_version(
     """Yield notes on how the game has changed. Raises BadProject if the existing models cannot play it."""
     try:
         client.download(digest, place / "selected.tar.gz")
-        old_tree = game_modules.unpack_game_module(place / "selected.tar.gz", place / "selected")
-        old_reports = {rules: game_modules.summarize_game(old_tree, rules) for rules in reports}
+        old_tree = game_module_check.unpack_game_module(place / "selected.tar.gz", place / "selected")
+        old_reports = {rules: game_module_check.summarize_game(old_tree, rules) for rules in reports}
     except (ClientError, BadProject) as error:
         old_reports = dict.fromkeys(reports, GameReport(error=str(error)))
     for rules, new in reports.items():

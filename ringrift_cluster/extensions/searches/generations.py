@@ -20,6 +20,11 @@ from executors.jobs.search_messages import (
     encode_message_chunks,
 )
 from executors.text import numbers
+from ringrift_cluster.controllers.search_items import (
+    TEMPLATE,
+    build_candidate_evaluation_params,
+    evaluates_heuristic_weights,
+)
 from ringrift_cluster.controllers.work_defaults import apply_work_defaults
 from ringrift_cluster.extensions.searches import option_searches
 from statemachine.commands import Command
@@ -53,12 +58,8 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses_from_counts
 
-#: The job template that runs the optimizer. It is created when the first search starts.
-TEMPLATE = "search-ask"
 #: The optimizer runs ahead of self-play, because the rest of the search waits for it.
 OPTIMIZER_PRIORITY = 100
-#: An evaluation parameter with this value is replaced by the candidate, encoded as heuristic weights.
-WEIGHTS = "{weights}"
 #: The metric for the fraction of points won. The built-in evaluation reports it, and it is computed for programs that
 #: report win counts.
 SCORE = "score"
@@ -104,7 +105,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     if status is SearchStatus.COMPLETED and must_reevaluate_best_candidate(search):
         return _reevaluate_best_candidate(state, search)
     evaluation = search.spec.evaluation
-    tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
+    tunes_weights = evaluation is not None and evaluates_heuristic_weights(evaluation)
     if search.best is None or evaluation is None or not tunes_weights or status is SearchStatus.FAILED:
         return [_build_end_search_command(search, status, reason)]
     name = choose_weights_export_item_id(state, search.spec.search)
@@ -190,18 +191,6 @@ def _queue_evaluations_and_record_results(state: State, search: Search) -> list[
     return commands
 
 
-def build_candidate_evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
-    """Return the parameters of the work item that evaluates a candidate."""
-    if not _evaluates_heuristic_weights(evaluation):
-        return evaluation.params | candidate
-    text = heuristic_weights.encode_weights(candidate)
-    return {name: text if value == WEIGHTS else value for name, value in evaluation.params.items()}
-
-
-def _evaluates_heuristic_weights(evaluation: AddWork) -> bool:
-    return WEIGHTS in evaluation.params.values()
-
-
 def read_measured_value(item: Work, measure: str) -> tuple[str, str]:
     """Return the value that a finished evaluation measured and an error message. One of the two is empty."""
     if item.status is not WorkStatus.COMPLETED:
@@ -275,7 +264,7 @@ def _should_estimate_optimum(state: State, search: Search) -> bool:
     final_items = [*list_reevaluation_work_item_ids(state, search), choose_weights_export_item_id(state, spec.search)]
     if any(name in state.work for name in final_items):
         return False
-    if search.best.optimum or isinstance(spec, StartOptionSearch) or _evaluates_heuristic_weights(spec.evaluation):
+    if search.best.optimum or isinstance(spec, StartOptionSearch) or evaluates_heuristic_weights(spec.evaluation):
         return True
     candidate_numbers = range(len(search.candidates))
     names = (choose_search_item_id(state, spec.search, search.generation, number) for number in candidate_numbers)

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import FIRST_OPENING
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
+from ringrift_cluster.controllers.search_items import WEIGHTS
 from ringrift_cluster.controllers.work_items import is_available
-from ringrift_cluster.extensions.searches.generations import WEIGHTS
 from statemachine.artifacts import heuristics
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose

@@ -4,33 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from msgspec.structs import replace
-
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.controllers.work_defaults import apply_work_defaults, rename_obsolete_params
-from ringrift_cluster.extensions.searches.generations import WEIGHTS, build_candidate_evaluation_params
+from ringrift_cluster.controllers.search_items import WEIGHTS
+from ringrift_cluster.controllers.work_defaults import list_unused_names
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.settings.templates import Template
-from statemachine.state import State
-from statemachine.types import Dimension
 from statemachine.work.project_versions import BUILT_IN
 
-#: The node reads these parameters itself, to name the players of a match and to build their code versions.
-NODE_PARAMS = frozenset({"participant_a", "participant_b"})
 #: Texts with which a template shows that its program reads spec.json.
 SPEC_REFERENCES = ("spec.json", "RINGRIFT_SPEC", "{job_dir}")
 #: Texts that identify the programs of this package, none of which reads its parameters from spec.json.
 OWN_PROGRAMS = (BUILT_IN, "{adapters}")
-
-
-def build_sample_evaluation(state: State, evaluation: AddWork, space: Sequence[Dimension]) -> AddWork:
-    """Return the work item of an arbitrary candidate, which can be checked against its template."""
-    sample_values = {dimension.name: dimension.choices[0] if dimension.choices else "0" for dimension in space}
-    params = build_candidate_evaluation_params(evaluation, sample_values)
-    return apply_work_defaults(state, replace(evaluation, params=params))
 
 
 def check_search_inputs(template: Template, item: AddWork, dimensions: Sequence[str], params: Collection[str]) -> str:
@@ -75,15 +62,6 @@ def _refuse_fixed_dimensions(dimensions: Sequence[str], params: Collection[str])
     for name in dimensions:
         if name in params:
             raise Problem(Code.INVALID, f"{name!r} is both a dimension and a fixed parameter; remove one of them")
-
-
-def list_unused_names(template: Template, names: Collection[str]) -> list[str]:
-    """Return the parameters among `names` that are neither placeholders nor defaults of the template."""
-    placeholders, _ = templates.find_single_and_list_placeholders(template)
-    # A parameter can replace a built-in value such as {seed}, which `used_parameter_names` leaves out.
-    used_names = templates.used_parameter_names(template) | placeholders | NODE_PARAMS
-    current_names = rename_obsolete_params(template, dict.fromkeys(names, ""))
-    return [name for name in current_names if name not in used_names]
 
 
 def _may_read_spec_file(template: Template, *, uses_no_dimension: bool) -> bool:

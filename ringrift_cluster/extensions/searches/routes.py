@@ -27,14 +27,11 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.comparison import t_quantile
+from ringrift_cluster.controllers.search_items import build_candidate_evaluation_params, build_sample_evaluation
 from ringrift_cluster.extensions.searches import option_search_views
-from ringrift_cluster.extensions.searches.generations import (
-    SCORE,
-    build_candidate_evaluation_params,
-    choose_weights_export_item_id,
-)
+from ringrift_cluster.extensions.searches.generations import SCORE, choose_weights_export_item_id
 from ringrift_cluster.extensions.searches.heuristics import build_candidate_evaluation
-from ringrift_cluster.extensions.searches.inputs import build_sample_evaluation, check_search_inputs
+from ringrift_cluster.extensions.searches.inputs import check_search_inputs
 from ringrift_cluster.extensions.searches.option_requests import build_option_search, find_base_of_request
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
 from ringrift_cluster.protocol.problems import Problem

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.extensions.autoscaler import alerts as rented_machines
 from ringrift_cluster.monitoring.alerts import (
     champions,
     copies,
@@ -36,6 +35,5 @@ def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     alerts += learning.find_training_progress_alerts(state)
     alerts += deviations.find_match_deviation_alerts(state)
     alerts += verdicts.find_doubtful_verdict_alerts(state)
-    alerts += rented_machines.find_rented_machine_alerts(state)
     alerts += failed_work.find_missing_template_alerts(state)
     return tuple(alerts)

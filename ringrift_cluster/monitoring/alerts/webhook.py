@@ -12,12 +12,13 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import httpx
 
 from executors.backoff import Backoff
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
+from ringrift_cluster.monitoring.alerts.summary import AlertSource, collect_active_alerts
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 
@@ -54,10 +55,12 @@ class AlertNotifier:
         url: str,
         trends: Callable[[], Sequence[Alarm]] = tuple,
         monotonic_s: Callable[[], float] = time.monotonic,
+        extension_sources: Sequence[AlertSource] = (),
     ) -> None:
         """`url` is this node's dashboard URL. `trends` returns the alerts derived from metric trends."""
         self._replica = replica
         self._trends = trends
+        self._collect_state_alerts = partial(collect_active_alerts, extension_sources=extension_sources)
         self._monotonic_s = monotonic_s
         self._webhook = webhook
         self._url = url
@@ -99,7 +102,7 @@ class AlertNotifier:
             for name in set(status.voters) - set(status.voters_heard)
         }
         try:
-            state_alerts = (await self._replica.read(collect_active_alerts)).value
+            state_alerts = (await self._replica.read(self._collect_state_alerts)).value
         except ReplicaError:
             return voter_alerts
         headlines: dict[str, list[str]] = {}

@@ -9,7 +9,7 @@ import shutil
 import socket
 import ssl
 import tempfile
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -52,6 +52,8 @@ class NodeDiagnosticsRunner:
         self._agents = agents
         self._http = http
         self._tls = tls
+        #: Runs the checks of one SSH host. The gateway sets it.
+        self.run_ssh_host_checks: Callable[[str], Awaitable[list[DoctorCheck]]] | None = None
         #: Allows only one run at a time, because each run may load torch.
         self._lock = asyncio.Lock()
 
@@ -60,8 +62,10 @@ class NodeDiagnosticsRunner:
         async with self._lock:
             if node_id == self._config.node_id:
                 checks = await self._run_local_node_checks()
+            elif self.run_ssh_host_checks is not None:
+                checks = await self.run_ssh_host_checks(node_id)
             else:
-                checks = await self._run_ssh_host_checks(node_id)
+                checks = [DoctorCheck("job", CheckStatus.SKIPPED, "this node runs no jobs on SSH hosts")]
         return DoctorReport.from_checks(node_id, checks)
 
     async def _run_local_node_checks(self) -> list[DoctorCheck]:
@@ -70,7 +74,7 @@ class NodeDiagnosticsRunner:
             fix = "fix the other failures in this report; the node's log has details"
             job_checks = [DoctorCheck("job", CheckStatus.FAILED, local.status().not_ready, fix)]
         else:
-            job_checks = await _check_agent_can_run_jobs(local.agent)
+            job_checks = await check_agent_can_run_jobs(local.agent)
         return [
             jobs.check_interpreter(),
             *job_checks,
@@ -89,19 +93,8 @@ class NodeDiagnosticsRunner:
             for name, url in sorted(voter_urls(self._replica, self._config.voters).items())
         ]
 
-    async def _run_ssh_host_checks(self, name: str) -> list[DoctorCheck]:
-        host = self._agents.gateway.hosts.get(name)
-        agent = host.agent if host is not None else None
-        if agent is None or not agent.resources.driver.is_reachable() or not agent.status().joined:
-            gateway = self._config.node_id
-            detail = f"the gateway {gateway} has no SSH connection to {name}"
-            fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
-            return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
-        space = disk.check_free_space(agent.resources.driver.measure_disk_space()[0], self._agents.disk_floor, name)
-        return [*await _check_agent_can_run_jobs(agent), space]
 
-
-async def _check_agent_can_run_jobs(agent: Agent) -> list[DoctorCheck]:
+async def check_agent_can_run_jobs(agent: Agent) -> list[DoctorCheck]:
     facts = agent.heartbeat.facts
     if not facts.cpu_slots and not facts.gpus:
         return [

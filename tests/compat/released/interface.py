@@ -45,6 +45,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate_cluster
 from tests.ringrift_cluster.raft.loopback import Loopback
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.pki import Authority
 
@@ -67,6 +68,7 @@ async def answers(directory: Path, *paths: str) -> list[str]:
         own |= {**sealed, **ConnectionTracker().metrics(), **gateway, **scaling}
     services = Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         gpus=lambda: [GpuTelemetry(Gpu("GPU-0"), GpuReading(9, 80, 93, 71), 0, False)],

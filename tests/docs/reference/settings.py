@@ -13,7 +13,6 @@ from msgspec import Struct
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.node_settings import Settings
-from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
@@ -21,6 +20,7 @@ from statemachine.versioned_structs import SinceLevel
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 from tests.docs.reference.source import field_comments
+from tests.support.extensions import ALL_POLICIES
 
 #: The distinct values that each source gives to a field, by (type name, field name).
 PresetValues = dict[tuple[str, str], dict[str, list[Any]]]
@@ -161,7 +161,9 @@ def cluster_page() -> Iterator[str]:
         yield docstring(kind.__doc__, f"the settings group {name}")
         yield _struct_table(kind, schemas[kind.__name__], presets)
         if name == "controller":
-            rows = ((code(key), (policy.__doc__ or "").partition("\n\n")[0]) for key, (policy, _) in POLICIES.items())
+            rows = (
+                (code(key), (policy.__doc__ or "").partition("\n\n")[0]) for key, (policy, _) in ALL_POLICIES.items()
+            )
             yield table(("Controller", "Task"), rows)
     yield "## Nested objects"
     for kind in kinds:

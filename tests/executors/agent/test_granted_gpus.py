@@ -10,10 +10,10 @@ from msgspec import structs
 
 from executors.machine.gpu import idle
 from executors.machine.gpu.grant import GpuAllowlist
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, build_python_template, run_agent_node, run_async_test
 from tests.executors.nvml import Driver
+from tests.support.extensions import collect_all_alerts
 from tests.support.memory_cluster import QUICK
 
 SHOWS_GPUS = "import os, time; print('sees', os.environ['CUDA_VISIBLE_DEVICES'], flush=True); time.sleep(600)"
@@ -37,7 +37,7 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             await one.wait_for_output(cluster.place_work("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
 
             def is_alerted() -> bool:
-                return any(alarm.kind == "idle_gpus" for alarm in collect_active_alerts(cluster.state))
+                return any(alarm.kind == "idle_gpus" for alarm in collect_all_alerts(cluster.state))
 
             await cluster.advance_until(is_alerted)
             driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")

@@ -40,6 +40,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Evidence, Output, Scope
 from tests.ringrift_cluster.api.guarded import ROOT, hash_secret
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
 
 CHAMPION = "c1" * 32
@@ -128,6 +129,7 @@ async def feed(scope: Any, receive: Any, send: Any) -> None:
 def services(replica: MemoryReplica, orders: list[ShutdownRequest], tmp_path: Path) -> Services:
     return Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True, jobs_active=2, last_pass_at_ms=1_700_000_000_000),
         voters={"a": "http://10.0.0.1:8770", "b": "http://10.0.0.2:8770"},

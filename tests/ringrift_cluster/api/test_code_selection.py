@@ -16,8 +16,8 @@ from executors.process.shim_client import ShimJobSpec
 from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
+from ringrift_cluster.controllers.search_items import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
-from ringrift_cluster.extensions.searches.generations import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import COMMAND_TYPES, Command, IdempotentCommand, SignedCommand

@@ -16,6 +16,7 @@ from ringrift_cluster.api import examples
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, READ, STREAM, Body, CurrentCall, Query
 from ringrift_cluster.api.routing import ApiRoute
+from tests.support.extensions import EXTENSION_PARTS
 
 router = APIRouter(prefix="/zoo", tags=["zoo"], route_class=ApiRoute)
 
@@ -88,7 +89,7 @@ async def test_unsupported_route_parameter_is_a_programming_error() -> None:
 
 
 async def test_the_document_has_the_docstring_the_types_the_example_and_the_problems(zoo: httpx.AsyncClient) -> None:
-    document = msgspec.json.decode(api.build_openapi_json.__wrapped__("1"))
+    document = msgspec.json.decode(api.build_openapi_json.__wrapped__("1", EXTENSION_PARTS))
     built = document["paths"]["/zoo/cages"]["post"]
     assert built["summary"] == "Build a cage"
     assert built["description"].startswith("It is empty at first.")
@@ -139,4 +140,4 @@ def test_a_stock_fastapi_route_is_refused_instead_of_left_out(monkeypatch: pytes
     stock.get("/x")(check)
     monkeypatch.setattr(api, "ROUTERS", (stock,))
     with pytest.raises(TypeError):
-        api.list_api_routes()
+        api.list_api_routes(EXTENSION_PARTS)

@@ -16,6 +16,7 @@ import pytest
 from ringrift_cluster.node import address_wait, process
 from ringrift_cluster.node.node import SetupError
 from ringrift_cluster.raft.errors import PortTaken
+from tests.support.extensions import LOADED_EXTENSIONS
 
 ERRORS = [OSError(errno.EADDRNOTAVAIL, "not available"), socket.gaierror(socket.EAI_AGAIN, "try again")]
 
@@ -40,7 +41,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
             raise simulated.error
         real_bind(self, address)
 
-    async def serve(config: object, listener: socket.socket) -> process.NodeExitResult:
+    async def serve(config: object, extensions: object, listener: socket.socket) -> process.NodeExitResult:
         return process.NodeExitResult(0, restart=False)
 
     monkeypatch.setattr(socket.socket, "bind", bind)
@@ -54,7 +55,7 @@ def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
     config.copy_with_assigned_port = lambda port: config
     hangup_handler = signal.getsignal(signal.SIGHUP)
     try:
-        return process._run_node_or_wait_for_bind_address(config)
+        return process._run_node_or_wait_for_bind_address(config, LOADED_EXTENSIONS)
     finally:
         signal.signal(signal.SIGHUP, hangup_handler)
 
@@ -71,7 +72,7 @@ def test_a_late_address_is_waited_for(network: Network, tmp_path: Path, error: O
 
 
 def test_a_late_raft_address_is_waited_for(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def serve(config: object, listener: socket.socket) -> process.NodeExitResult:
+    async def serve(config: object, extensions: object, listener: socket.socket) -> process.NodeExitResult:
         network.failures = 3
         raise PortTaken("no address") from network.error
 

@@ -57,7 +57,7 @@ def test_a_node_on_a_full_disk_answers_why_until_there_is_room(
 
     asking = threading.Thread(target=ask)
     asking.start()
-    assert process.serve(config) == BEGUN_ANEW
+    assert process.serve(config, ()) == BEGUN_ANEW
     asking.join()
     assert mentions(reasons[0], config.data_dir, disk_wait.DiskError(errno.ENOSPC, config.data_dir, ""))
     assert reasons[0] in capsys.readouterr().err
@@ -68,18 +68,18 @@ def test_a_directory_where_no_node_has_run_is_not_waited_for(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], number: int
 ) -> None:
     refuse(monkeypatch, number)
-    assert process.serve(config) == EXIT_SETUP
+    assert process.serve(config, ()) == EXIT_SETUP
     assert "--data-dir" in capsys.readouterr().err
     (config.data_dir / NODE_ID_FILE).write_text("a\n")
     monkeypatch.setattr(disk_wait, "_is_disk_usable", lambda trouble: True)
-    assert process.serve(config) == BEGUN_ANEW
+    assert process.serve(config, ()) == BEGUN_ANEW
 
 
 def test_a_failing_disk_ends_the_node_with_a_sentence(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     refuse(monkeypatch, errno.EIO)
-    assert process.serve(config) == EXIT_SETUP
+    assert process.serve(config, ()) == EXIT_SETUP
     assert "dmesg" in capsys.readouterr().err
 
 

@@ -46,6 +46,7 @@ from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, build_python_template, list_job_pids, run_agent_node
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
+from tests.support.extensions import LOADED_EXTENSIONS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import build_mention_pattern, mentions
 from tests.support.node_processes import NodeProcess, free_ports
@@ -76,7 +77,7 @@ def one(tmp_path: Path) -> Iterator[Node]:
         fresh_id="f1",
     )
     with socket.socket() as listener:
-        yield Node(config, listener, NodeRole.FOLLOWER)
+        yield Node(config, listener, NodeRole.FOLLOWER, LOADED_EXTENSIONS)
 
 
 def check(one: Node, replica: MemoryReplica, agents_cluster: str = "") -> None:
@@ -285,7 +286,7 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
         socket.socket() as listener,
         pytest.raises(SetupError, match=build_mention_pattern(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
     ):
-        asyncio.run(process._run_node_restarting_on_role_change(one.config, listener))
+        asyncio.run(process._run_node_restarting_on_role_change(one.config, LOADED_EXTENSIONS, listener))
 
 
 def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> None:

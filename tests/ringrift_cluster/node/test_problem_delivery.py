@@ -10,6 +10,7 @@ import pytest
 
 from executors.types import StorageStatus
 from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
+from ringrift_cluster.node.assembly import NodeAssembly, load_extensions
 from ringrift_cluster.node.credentials import NodeAuth
 from ringrift_cluster.node.node import Node
 from ringrift_cluster.node.problem_reports import NodeProblemReporter
@@ -28,14 +29,24 @@ class ReportingCluster:
     def __init__(self, follower: Node, directory: Path) -> None:
         self.follower_id = follower.config.node_id
         self.authority = Authority(directory)
-        self.tls = follower._tls = NodeTlsContexts(self.authority.issue(self.follower_id, voter=False))
-        follower._auth = NodeAuth(self.follower_id, None, None, ())
+        self.tls = NodeTlsContexts(self.authority.issue(self.follower_id, voter=False))
+        assembly = NodeAssembly(
+            config=follower.config,
+            role=follower.role,
+            shutdown=follower.shutdown,
+            learner_log=follower.learner_log,
+            extensions=load_extensions(()),
+            listener=follower._listener,
+            auth=NodeAuth(self.follower_id, None, None, ()),
+            tls=self.tls,
+            token=None,
+        )
         self.storage = StorageStatus()
         self.webhook = Webhook()
         self._now_s = 0.0
         replica = MemoryReplica()
         replica.commit_commands(join_node(self.follower_id))
-        collect_problems = partial(follower._collect_problems, replica)  # type: ignore[arg-type]
+        collect_problems = partial(assembly._collect_problems, replica)  # type: ignore[arg-type]
         self._reporter = NodeProblemReporter(
             self.follower_id, replica, collect_problems, lambda: self.storage, lambda: self._now_s
         )

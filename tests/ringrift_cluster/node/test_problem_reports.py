@@ -13,12 +13,12 @@ from executors.storage.store import BlobStore
 from executors.storage.upload import Uploader, UploadFailed
 from executors.storage.upload_failures import FAILING_AFTER_S, FORGET_AFTER_S
 from executors.types import StorageStatus
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from ringrift_cluster.node.problem_reports import STORAGE_ERROR_GRACE_S, TEXT_UPDATE_INTERVAL_S, NodeProblemReporter
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.feature_levels import NODE_PROBLEMS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import NoLeader
 from statemachine.types import NodeProblem, NodeProblemCode
+from tests.support.extensions import collect_all_alerts
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import join_node
 
@@ -43,7 +43,7 @@ class ReportingNode:
         """Advance the time, run one check, and return the headlines of the cluster's alerts by kind."""
         self.now_s += seconds
         await self._reporter.report_changes()
-        return {alarm.kind: alarm.headline for alarm in collect_active_alerts(self.replica.machine.state)}
+        return {alarm.kind: alarm.headline for alarm in collect_all_alerts(self.replica.machine.state)}
 
 
 @pytest.mark.parametrize("code", NodeProblemCode)

@@ -31,8 +31,8 @@ def serve(outcome: NodeExitResult, **flags: Any) -> Path:
     config = load_node_config({**FLAGS, **flags})
     config.data_dir.mkdir(exist_ok=True)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(process, "_run_node_or_wait_for_bind_address", lambda _: outcome)
-        process.serve(config)
+        patch.setattr(process, "_run_node_or_wait_for_bind_address", lambda *_: outcome)
+        process.serve(config, ())
     return config.data_dir
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import DrainPeer
@@ -17,6 +16,7 @@ from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.settings import Limits, Timing
 from statemachine.types import Needs
+from tests.support.extensions import collect_all_alerts
 from tests.support.gangs import add_gang_work, join_gang_node, report_member_ready
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -92,7 +92,7 @@ def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
 
 
 def alerts(cluster: StateMachineCluster) -> list[Alarm]:
-    return [alarm for alarm in collect_active_alerts(cluster.state) if alarm.kind == "jobs_not_starting"]
+    return [alarm for alarm in collect_all_alerts(cluster.state) if alarm.kind == "jobs_not_starting"]
 
 
 @pytest.mark.parametrize("fault", ["hangs", "fails", "ignores stop requests"])

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import islice
 
-from ringrift_cluster.controllers.manager import POLICIES, STALE_STATE_CODES
+from ringrift_cluster.controllers.manager import STALE_STATE_CODES
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry, encode_entry
@@ -17,6 +17,7 @@ from statemachine.machine import StateMachine
 from statemachine.types import VoterInfo
 from tests.simulation.cluster.findings import Findings, Rule
 from tests.simulation.cluster.units import STEP_MS
+from tests.support.extensions import ALL_POLICIES
 from tests.support.fleet import Fleet
 from tests.support.snapshots import restore_from_snapshot
 
@@ -87,7 +88,7 @@ class SimulatedCluster(Fleet):
     def run_controllers(self) -> None:
         """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
         self._passes += 1
-        for name, (policy, interval_s) in POLICIES.items():
+        for name, (policy, interval_s) in ALL_POLICIES.items():
             if not self.state.controller(name).enabled:
                 continue
             if self._passes % math.ceil(interval_s * 1_000 / STEP_MS):

@@ -14,7 +14,7 @@ from executors.results.killed_shims import MemorySample
 from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
-from ringrift_cluster.controllers.manager import POLICIES, Policy
+from ringrift_cluster.controllers.manager import Policy
 from statemachine.artifacts import replication, training_needs
 from statemachine.artifacts.durability import Durability
 from statemachine.champions.periods import record_champion
@@ -43,6 +43,7 @@ from tests.simulation.cluster.directed import (
 )
 from tests.simulation.cluster.directed.runner import DirectedScenario
 from tests.simulation.cluster.findings import Rule
+from tests.support.extensions import ALL_POLICIES
 
 #: A feature level that no cluster reaches, which turns off a rule of the state machine.
 NEVER = 1_000
@@ -109,7 +110,7 @@ def _advance_plans_of_existing_configs(state: State) -> list[Command]:
 def _replace_plan_controller() -> dict[str, tuple[Policy, float]]:
     return {
         name: (_advance_plans_of_existing_configs if policy is match_plans.advance_match_plans else policy, interval_s)
-        for name, (policy, interval_s) in POLICIES.items()
+        for name, (policy, interval_s) in ALL_POLICIES.items()
     }
 
 
@@ -213,8 +214,10 @@ REVERTS = {
         Rule.SPENDING,
         restores.restore_backup_without_rented_machine,
         {
-            "ringrift_cluster.extensions.autoscaler.reconcile.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
-            "ringrift_cluster.extensions.autoscaler.costs.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
+            f"ringrift_cluster.extensions.autoscaler.{module}.machine_name_prefixes_before_restore": (
+                lambda state, cluster_id: ()
+            )
+            for module in ("reconcile", "costs")
         },
     ),
     "stuck-node-is-chosen": Revert(
@@ -249,7 +252,7 @@ REVERTS = {
     "test-outlives-branch": Revert(
         Rule.LEFTOVERS,
         matches.end_branch_during_test,
-        {"tests.simulation.cluster.cluster.POLICIES": _replace_plan_controller()},
+        {"tests.simulation.cluster.cluster.ALL_POLICIES": _replace_plan_controller()},
     ),
     "import-deletes-recovered-games": Revert(
         Rule.FILES,

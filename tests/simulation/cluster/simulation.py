@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.query_results import Alarm
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import PeerStatus
@@ -46,6 +45,7 @@ from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.world import World
 from tests.statemachine.invariants import check_indexes, check_rows
+from tests.support.extensions import collect_all_alerts
 
 #: Lower values for the sizes at which the code for large clusters takes over, by module and name.
 THRESHOLDS = {
@@ -182,7 +182,7 @@ class Simulation:
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._requirements.check_pending_items()
-            self._handle_alerts(collect_active_alerts(world.state))
+            self._handle_alerts(collect_all_alerts(world.state))
         if world.is_due_every(minutes=180):
             check_rows(world.state)
             check_indexes(world.state)

@@ -6,7 +6,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.manager import POLICIES
 from statemachine.cluster.tombstones import SEED_AUTHOR
 from statemachine.commands import Command, unwrap_command
 from statemachine.commands.deletions import DeleteResource
@@ -18,6 +17,7 @@ from tests.simulation.cluster.scenario import TRIAL_CONFIG, build_game_config
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.world import World
 from tests.support.deletions import confirm_deletion
+from tests.support.extensions import ALL_POLICIES
 from tests.support.state_machine import change_setting
 
 RESOURCE = f"config/{TRIAL_CONFIG}"
@@ -61,7 +61,7 @@ class TrialUser:
     def delete_config(self, command: DeleteResource) -> None:
         """Delete the config, and then deliver the commands that were on their way."""
         state = self._world.state
-        decisions = (decision for policy, _ in POLICIES.values() for decision in policy(state))
+        decisions = (decision for policy, _ in ALL_POLICIES.values() for decision in policy(state))
         late_commands: list[Command] = [
             decision for decision in decisions if getattr(unwrap_command(decision), "config", "") == TRIAL_CONFIG
         ]

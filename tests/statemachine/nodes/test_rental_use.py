@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm
@@ -15,6 +14,7 @@ from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented,
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import VoterInfo
 from tests.statemachine.invariants import check_indexes
+from tests.support.extensions import collect_all_alerts
 from tests.support.messages import mentions, numbers_in
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -43,7 +43,7 @@ def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> State
 
 
 def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in find_state_alerts(cluster.state)}
+    return {alarm.kind: alarm for alarm in collect_all_alerts(cluster.state)}
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed
@@ -16,18 +15,18 @@ from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.projects.add import ProjectOption, register_project
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
+from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client
-from ringrift_cluster.extensions.learner.game_module_update import find_game_project, update_game_project
 from ringrift_cluster.projects import code_versions, setting_changes
 from ringrift_cluster.projects import manifest as project
+from ringrift_cluster.projects.code_versions import ProjectUpdateResult
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.projects.project_paths import find_registered_spelling, normalize_project_path
 from ringrift_cluster.protocol.models import ModelFilter
-from statemachine.settings.projects import ProjectVersion
 
 
 def upload_project_code(
@@ -57,12 +56,10 @@ def upload_project_code(
         checkout = project.find_enclosing_project(checkout)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             current_settings = {row.name: row for row in client.settings().settings if row.version}
-            if game := find_game_project(current_settings, given_path, of_project):
-                if trial is False:
-                    raise BadProject("a game module is always checked before it is uploaded; omit --no-try")
-                version, is_new, notes = update_game_project(client, current_settings, game)
-                call.emit(ProjectUpdateResult(game.name, version, is_new, notes), _format_update_result)
-                return
+            for extension in get_extensions():
+                if result := extension.update_project(client, current_settings, given_path, of_project, trial=trial):
+                    call.emit(result, _format_update_result)
+                    return
             checkout = find_registered_spelling(current_settings, checkout)
             projects = setting_changes.read_distributed_projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
@@ -142,16 +139,6 @@ def _build_with_first_champion(client: Client, built_project: Project, configs: 
             except BuildFailed as error:
                 raise BadProject(f"the new code cannot play the champion of {config}: {error}") from error
             return
-
-
-class ProjectUpdateResult(msgspec.Struct, frozen=True):
-    """The result of `projects update`: the code version that new jobs use."""
-
-    project: str
-    version: ProjectVersion
-    #: Whether the version differs from the previously selected version.
-    new: bool
-    notes: list[str]
 
 
 def _format_update_result(value: ProjectUpdateResult) -> Iterable[Printable]:

@@ -16,8 +16,8 @@ from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.rerun.files import DownloadDirectory
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import ClientError
-from ringrift_cluster.extensions.learner.game_module_settings import is_game_module_template
 from ringrift_cluster.projects import code_versions, game_modules, manifest
+from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project, ProjectNotFound, ProjectStage
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.protocol.reruns import RerunSpec

@@ -205,11 +205,11 @@ def uninstall_node_from_machine(
 
 
 COMMANDS: dict[str, Callable[..., None]] = {
-    "start": start_stopped_nodes,
-    "stop": stop_running_nodes,
-    "add-voter": add_voter,
-    "replace-voter": replace_voter,
-    "renew-certs": renew_certs,
-    "restore": restore_cluster_from_backup,
-    "uninstall": uninstall_node_from_machine,
+    "fleet start": start_stopped_nodes,
+    "fleet stop": stop_running_nodes,
+    "fleet add-voter": add_voter,
+    "fleet replace-voter": replace_voter,
+    "fleet renew-certs": renew_certs,
+    "fleet restore": restore_cluster_from_backup,
+    "fleet uninstall": uninstall_node_from_machine,
 }

@@ -8,10 +8,10 @@ from typing import Any
 import httpx
 import pytest
 
-from ringrift_cluster.controllers.manager import POLICIES
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import CONTROLLER_SETTING_REMOVAL, SUPPORTED_FEATURE_LEVEL
+from tests.support.extensions import ALL_POLICIES
 from tests.support.memory_replica import MemoryReplica
 
 OFF = {"enabled": False}
@@ -48,7 +48,7 @@ async def test_a_misspelled_name_is_refused_and_changes_nothing(
 
 
 async def test_every_controller_can_be_read_before_it_is_set_and_switched_off(client: httpx.AsyncClient) -> None:
-    for name in POLICIES:
+    for name in ALL_POLICIES:
         default = (await client.get(f"/settings/controller/{name}")).json()
         assert (default["value"], default["version"]) == ({"enabled": True}, 0)
         assert (await put(client, f"controller/{name}", OFF)).is_success

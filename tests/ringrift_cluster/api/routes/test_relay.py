@@ -51,6 +51,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate_cluster
+from tests.support.extensions import EXTENSION_PARTS
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
@@ -92,6 +93,7 @@ def peopled(replica: MemoryReplica) -> MemoryReplica:
 def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownRequest]) -> Services:
     return Services(
         replica=replica,
+        extensions=EXTENSION_PARTS,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         token=ROOT,

@@ -13,12 +13,12 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.routes.metrics import collect_loss_and_plateau_metrics
 from ringrift_cluster.api.routes.raft import classify_connectivity
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
-from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
 from statemachine.query_results import Alarm
 from statemachine.replica import Halted
 from statemachine.types import Beat
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
+from tests.support.extensions import ALL_POLICIES
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -70,7 +70,7 @@ async def test_legacy_loop_names_show_their_replacements(
 def test_each_loop_that_does_old_work_exists() -> None:
     done_by = {name for name, _ in OLD_LOOPS.values() if name}
     assert done_by - CONTROLLERS == {"agent", "channel", "history"}
-    assert {*POLICIES, "scaling"} >= CONTROLLERS
+    assert {*ALL_POLICIES, "scaling"} >= CONTROLLERS
     assert done_by >= CONTROLLERS
 
 

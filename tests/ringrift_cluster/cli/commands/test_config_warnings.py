@@ -16,7 +16,7 @@ from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import EXIT_REFUSED
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
+from tests.support.extensions import collect_all_alerts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
@@ -103,7 +103,7 @@ def test_a_change_has_an_effect_only_until_the_first_model_is_queued() -> None:
 
 def test_a_config_of_a_defective_game_has_warnings_and_an_alert_while_it_trains(cli: Cli, fleet: Fleet) -> None:
     def count_alerts() -> int:
-        return sum(alarm.count for alarm in collect_active_alerts(fleet.state) if alarm.kind == "defective_game")
+        return sum(alarm.count for alarm in collect_all_alerts(fleet.state) if alarm.kind == "defective_game")
 
     assert count_alerts() == 0
     setting = json.loads(cli("settings", "show", f"config/{GAME}", "--json"))["value"]

@@ -15,6 +15,7 @@ from click.testing import CliRunner
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.extensions.autoscaler.component import describe_scaling_decision
 from ringrift_cluster.extensions.autoscaler.costs import RentalCosts
 from ringrift_cluster.extensions.autoscaler.policy import ScalingDecision
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import read_setting_files
@@ -65,7 +66,8 @@ def fleet(tmp_path: Path, level: int, rentals: Rentals) -> Iterator[Callable[...
     if level >= RENTAL_RECORDS:
         voter.commit_commands(change_setting("rentals", rentals))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
-    services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
+    decision = ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
+    services.scaling = lambda: describe_scaling_decision(decision)
     with serve_app(create_app(services)) as url:
 
         def call(*words: str, code: int = 0) -> str:

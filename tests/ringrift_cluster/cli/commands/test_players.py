@@ -17,7 +17,6 @@ from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.admission.versions import find_versions_to_keep
 from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.projects import git_revisions, manifest
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
@@ -28,6 +27,7 @@ from statemachine.settings.templates import Template
 from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
+from tests.support.extensions import ALL_POLICIES
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import (
     CONFIG,
@@ -79,7 +79,7 @@ def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: 
     params = advance_match_plans(state)[0].params
     assert json.loads(params["options_a"]) == {"Hash": "64", "Skill Level": "3"}
     assert (params["participant_b"], "options_b" in params) == (f"build:{base.digest[:12]}", False)
-    assert [name for name, (policy, _) in POLICIES.items() if policy(state)] == ["plans"]
+    assert [name for name, (policy, _) in ALL_POLICIES.items() if policy(state)] == ["plans"]
     assert [stage["stage"] for stage in json.loads(cli("pipeline", "--json"))["configs"][0]["stages"]] == ["evaluation"]
 
     cli("tournament", "start", "chess", "current,Hash=1", "current", f"git:{base.commit[:7]},Hash=1", "--id", "cup")

@@ -8,7 +8,6 @@ from ringrift_cluster.controllers.evaluation.match_plans import advance_match_pl
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.artifacts.needs import models_in_running_match_plans
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch, TakeOverBranch
@@ -19,6 +18,7 @@ from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import BeginGeneration, StartSearch
 from statemachine.schema.work import OPEN_WORK
 from statemachine.types import Dimension, Evidence, Format, Input, MatchResult, Tally
+from tests.support.extensions import collect_all_alerts
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
@@ -145,5 +145,5 @@ def test_a_search_raises_an_alert_while_no_node_has_its_input() -> None:
     lost_file = RegisterArtifact(digest, 1, "model", CONFIG, "a"), DropHolder(digest, "a")
     cluster = searching(*lost_file, inputs=(Input("model", digest),))
     cluster.advance_time(cluster.state.timing.alarm_after_ms, beating="a")
-    (alert,) = (alarm for alarm in collect_active_alerts(cluster.state) if alarm.work_type == "search")
+    (alert,) = (alarm for alarm in collect_all_alerts(cluster.state) if alarm.work_type == "search")
     assert [reason.code for reason in alert.reasons] == ["input_unserved"]

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
-from ringrift_cluster.controllers.manager import POLICIES, ControllerManager
+from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation import elo
 from statemachine.feature_levels import RECORDED_RATINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Evidence
 from tests.bench.aged_state import aged_state
+from tests.support.extensions import ALL_POLICIES, collect_all_alerts
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import (
     CONFIG,
@@ -70,9 +70,9 @@ def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeyp
         elo, "fit_strengths", lambda pairs, *arguments: sizes.append(len(pairs)) or fit(pairs, *arguments)
     )
     for controller in (
-        *(controller for controller, _ in POLICIES.values()),
+        *(controller for controller, _ in ALL_POLICIES.values()),
         collect_rating_inputs,
-        collect_active_alerts,
+        collect_all_alerts,
     ):
         controller(state)
     assert max(sizes) <= 1

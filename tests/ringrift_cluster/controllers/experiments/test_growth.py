@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.config.network_sizes import choose_growth_limit, enlarge_network, estimate_training_bytes
+from ringrift_cluster.config.network_sizes import enlarge_network
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.experiments.growth import MAX_MODELS, grow_stalled_networks
 from ringrift_cluster.controllers.experiments.growth_rules import find_network_size
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
+from ringrift_cluster.extensions.learner.growth_limits import choose_growth_limit, estimate_training_bytes
 from ringrift_cluster.scheduler.fair_share import compute_config_priorities, compute_config_shares
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.accounting.pause_limits import measure_total

@@ -1,4 +1,6 @@
-"""Simulates autoscaling on a faulty cloud in virtual time: `python -m tests.ringrift_cluster.extensions.autoscaler.faulty_cloud`.
+"""Simulates autoscaling on a faulty cloud in virtual time.
+
+    python -m tests.ringrift_cluster.extensions.autoscaler.faulty_cloud
 
 The real `Autoscaler` runs on three voters that share one real state machine. The cloud's responses are late, incomplete
 or wrong; machines start late, never or twice; and leaders are killed at random. The cloud's actual machines are

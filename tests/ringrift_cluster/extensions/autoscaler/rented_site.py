@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance
 from ringrift_cluster.extensions.autoscaler.offers import MachineOffer, build_peer_facts
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands import Command, encode_command
 from statemachine.commands.gangs import ReportMemberReady
@@ -24,6 +23,7 @@ from statemachine.settings import Timing
 from statemachine.state import State
 from statemachine.types import Beat, Needs, PeerFacts
 from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Cloud, Site
+from tests.support.extensions import collect_all_alerts
 from tests.support.state_machine import add_work, change_setting
 
 GIB = 2**30
@@ -86,7 +86,7 @@ class RentedSite(Site):
         )
 
     def alerts(self) -> dict[str, Alarm]:
-        return {alarm.kind: alarm for alarm in find_state_alerts(self.state)}
+        return {alarm.kind: alarm for alarm in collect_all_alerts(self.state)}
 
     async def wait(self, minutes: int, *, change_leader: bool = False) -> None:
         for _ in range(minutes):

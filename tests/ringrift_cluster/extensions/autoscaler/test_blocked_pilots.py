@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.peers import LeavePeer
 from statemachine.feature_levels import BLOCKED_PILOTS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.extensions.autoscaler.test_pilots import POLL_MS, PilotSite
 from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, said
+from tests.support.extensions import collect_all_alerts
 from tests.support.state_machine import change_setting
 
 LAUNCH_FAILED = "launch failed requeued held"
@@ -25,7 +25,7 @@ def block(site: PilotSite, name: str, blocked: str = "failed", reason: str = LAU
 
 def read_alerts(site: PilotSite) -> dict[str, str]:
     kinds = ("held_pilots", "machines_without_node")
-    return {alarm.kind: alarm.sentence for alarm in find_state_alerts(site.state) if alarm.kind in kinds}
+    return {alarm.kind: alarm.sentence for alarm in collect_all_alerts(site.state) if alarm.kind in kinds}
 
 
 async def test_a_failed_pilot_is_replaced_and_a_second_failure_raises_an_alert():

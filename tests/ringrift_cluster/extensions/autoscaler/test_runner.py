@@ -23,13 +23,13 @@ from ringrift_cluster.extensions.autoscaler.provider import (
 )
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Beat
+from tests.support.extensions import collect_all_alerts
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import numbers_in
 from tests.support.state_machine import add_work, change_setting, define_template, join_node
@@ -231,7 +231,7 @@ async def test_types_that_the_provider_does_not_have_are_answered_with_those_it_
 
 async def test_the_shipped_provider_says_what_it_has(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     monkeypatch.setenv("RINGRIFT_LOCAL_MACHINES", str(tmp_path))
-    provider = Provider((sys.executable, str(Path(__file__).parents[3] / "deploy" / "providers" / "local.py")))
+    provider = Provider((sys.executable, str(Path(__file__).parents[4] / "deploy" / "providers" / "local.py")))
     assert [offer.type for offer in await provider.types()] == ["local-1", "local-2"]
     assert await provider.list() == []
     await provider.destroy(ProviderInstance("gone"))
@@ -308,7 +308,7 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     assert len(site.cloud.created) == 2
     assert (site.cloud.machines, site.machines) == ({}, {})
     assert "small" in site.report.does
-    kinds = [alarm.kind for alarm in find_state_alerts(site.replica.machine.state)]
+    kinds = [alarm.kind for alarm in collect_all_alerts(site.replica.machine.state)]
     assert ("machines_without_node" in kinds) == (level >= RENTAL_RECORDS)
 
 
@@ -323,7 +323,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert list(site.cloud.machines) == [name, "rented-other-1"]
     state = site.replica.machine.state
     assert inventory.build_fleet_view(state).unknown_machines == [name]
-    assert "unknown_machines" in {alarm.kind for alarm in find_state_alerts(state)}
+    assert "unknown_machines" in {alarm.kind for alarm in collect_all_alerts(state)}
     assert f"ringrift-node fleet terminate {name}" in site.report.does
     site.replica.commit_commands(
         change_setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back")))
@@ -332,7 +332,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert site.replica.machine.state.rentals.machines[name].cents == 9, "as much as the dearest type"
     await site.poll(times=10, each_ms=MINUTE_MS)
     assert (list(site.cloud.machines), site.machines) == (["rented-other-1"], {})
-    assert "unknown_machines" not in {alarm.kind for alarm in find_state_alerts(state)}
+    assert "unknown_machines" not in {alarm.kind for alarm in collect_all_alerts(state)}
 
 
 async def test_ineffective_destroy_is_retried_and_raises_an_alert():
@@ -347,7 +347,7 @@ async def test_ineffective_destroy_is_retried_and_raises_an_alert():
     site.cloud.immortal = True
     await site.poll(times=70, each_ms=MINUTE_MS)
     assert site.cloud.destroyed > 5
-    (alarm,) = find_state_alerts(site.replica.machine.state)
+    (alarm,) = collect_all_alerts(site.replica.machine.state)
     assert alarm.kind == "machines_not_ended"
     assert name in alarm.sentence
     assert 60 <= alarm.waited_ms / MINUTE_MS < 70

@@ -17,7 +17,6 @@ import pytest
 from rich.console import Console
 
 from executors.machine.cgroups import count_usable_cores
-from ringrift_cluster.extensions.demo import DemoOptions, run_demo
 from ringrift_cluster.extensions.demo.cluster import (
     PORTS_PER_NODE,
     DemoClusterLayout,
@@ -25,7 +24,7 @@ from ringrift_cluster.extensions.demo.cluster import (
     NodeProcesses,
     load_or_create_cluster_layout,
 )
-from ringrift_cluster.extensions.demo.session import _DemoSession
+from ringrift_cluster.extensions.demo.session import DemoOptions, _DemoSession, run_demo
 from ringrift_cluster.extensions.demo.view import (
     ClusterSnapshot,
     GameThroughputMeter,

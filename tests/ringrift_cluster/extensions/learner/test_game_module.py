@@ -14,6 +14,7 @@ import pytest
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.extensions.learner import game_module_check
 from ringrift_cluster.projects import game_modules
 from ringrift_cluster.projects.manifest import BadProject
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -67,14 +68,14 @@ def cluster(tmp_path: Path, level: int) -> Iterator[Cluster]:
 def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    check_game, reports = game_modules.check_game, []
+    check_game, reports = game_module_check.check_game, []
 
     def check_game_once(module: Path, tree: Path, rules: str) -> Any:
         if not reports:
             reports.append(check_game(module, tree, rules))
         return reports[0]
 
-    monkeypatch.setattr(game_modules, "check_game", check_game_once)
+    monkeypatch.setattr(game_module_check, "check_game", check_game_once)
     before = cluster.read_settings()
     cluster.create("dom", EXAMPLE, code=EXIT_REFUSED)
     cluster.voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
@@ -145,7 +146,9 @@ def test_an_update_must_fit_the_models(cluster: Cluster, tmp_path: Path, monkeyp
 def check_files(tmp_path: Path, files: dict[str, str], module: str, rules: str = RULES) -> Any:
     path = write_files(tmp_path / "mine", files) / module
     packed = game_modules.pack_game_module(path, tmp_path)
-    return game_modules.check_game(path, game_modules.unpack_game_module(packed.file, tmp_path / "tree"), rules)
+    return game_module_check.check_game(
+        path, game_module_check.unpack_game_module(packed.file, tmp_path / "tree"), rules
+    )
 
 
 @LONG

@@ -21,7 +21,8 @@ from executors.jobs.search_messages import (
     encode_message_chunks,
 )
 from executors.workloads.cma_es import answer
-from ringrift_cluster.extensions.searches.generations import TEMPLATE, advance_parameter_searches
+from ringrift_cluster.controllers.search_items import TEMPLATE
+from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
 from statemachine import snapshot_format
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartSearch, TellCandidate

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 from executors.engines import heuristic_weights
 from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
+from ringrift_cluster.controllers.search_items import TEMPLATE
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.extensions.searches.generations import TEMPLATE, compute_score_from_win_counts
+from ringrift_cluster.extensions.searches.generations import compute_score_from_win_counts
 from ringrift_cluster.extensions.searches.heuristics import (
     build_candidate_evaluation,
     start_ab_tests_of_new_weights,

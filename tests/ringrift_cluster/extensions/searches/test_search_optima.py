@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
-from ringrift_cluster.extensions.searches.generations import TEMPLATE, advance_parameter_searches
+from ringrift_cluster.controllers.search_items import TEMPLATE
+from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
 from ringrift_cluster.extensions.searches.routes import build_search_view
 from ringrift_cluster.protocol.searches import SearchState
 from ringrift_cluster.scheduler.placement import place_work

@@ -22,11 +22,11 @@ def test_alert_cache_lifetime_grows_with_cluster_size(
     state = build_large_state(ClusterSize(nodes=nodes, configs=1, models=2, matches=0, waiting=0)).state
     found: list[int] = []
 
-    def alarms(state: State) -> tuple[Alarm, ...]:
+    def record_call(state: State, extension_sources: object) -> tuple[Alarm, ...]:
         found.append(state.now_ms)
         return ()
 
-    monkeypatch.setattr(present, "collect_active_alerts", alarms)
+    monkeypatch.setattr(present, "collect_active_alerts", record_call)
     known = AlertSummaryCache()
     begun = state.now_ms
     for later in (0, kept_ms - 1, kept_ms, kept_ms + 1):

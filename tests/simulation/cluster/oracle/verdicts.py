@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from ringrift_cluster.monitoring.alerts.summary import collect_active_alerts
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.jobs import FailJob
@@ -31,6 +30,7 @@ from tests.simulation.cluster.machines import BAD_NODE, Machine
 from tests.simulation.cluster.programs import START_ERROR, Programs, compute_expected_score
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
+from tests.support.extensions import collect_all_alerts
 
 #: A healthy node counts as available once it has been able to take a job for this long.
 MIN_AVAILABLE_MS = 5 * MINUTE_MS
@@ -165,7 +165,7 @@ class VerdictOracle:
             self._report(f"no alert names {node}, which was excluded from {name}")
 
     def _has_alert(self, kind: str, text: str = "") -> bool:
-        return any(alert.kind == kind and text in alert.sentence for alert in collect_active_alerts(self._world.state))
+        return any(alert.kind == kind and text in alert.sentence for alert in collect_all_alerts(self._world.state))
 
     # --- Voided games -------------------------------------------------------------------------------
 

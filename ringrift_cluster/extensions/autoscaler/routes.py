@@ -1,0 +1,34 @@
+"""The route that reports the autoscaler's latest decision."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from fastapi import APIRouter
+
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.leader_relay import serve_on_leader
+from ringrift_cluster.api.openapi import declare_error_codes
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.protocol.fleet import Recommendations
+from statemachine.replica import NoLeader
+
+router = APIRouter(tags=["fleet"], route_class=ApiRoute)
+
+
+@router.get("/autoscale/recommendations", dependencies=[READ], responses=declare_error_codes("no_leader"))
+async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
+    """Get the actions that the autoscaler would take now.
+
+    The leader makes the autoscaling decisions, and other nodes relay the request to it. The request also works while
+    autoscaling is disabled or in dry-run mode.
+    """
+    return await serve_on_leader(call, partial(_get_latest_scaling_decision, call), Recommendations)
+
+
+async def _get_latest_scaling_decision(call: RequestContext) -> Recommendations:
+    decision = call.services.scaling()
+    if decision is None:
+        raise NoLeader("no autoscaling decision yet; the leader makes the first one a few seconds after its election")
+    return decision

@@ -1,0 +1,43 @@
+"""The interface between the core and an optional feature. `ringrift_cluster.extensions.registry` lists the features.
+
+Every command imports the classes of all features, so each method imports its implementation only when it is called.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from ringrift_cluster.api.extension_parts import ExtensionParts
+    from ringrift_cluster.client import Client
+    from ringrift_cluster.node.parts import ComponentFactory
+    from ringrift_cluster.projects.code_versions import ProjectUpdateResult
+    from ringrift_cluster.projects.setting_changes import Settings
+
+
+class Extension:
+    """An optional feature. A subclass overrides only the members that it needs."""
+
+    #: The commands that the feature implements. `ringrift_cluster.cli.tree` gives each a place in the help.
+    command_paths: tuple[str, ...] = ()
+
+    def load_command(self, path: str) -> Callable[..., object]:
+        """Return the function or the group of one of `command_paths`."""
+        raise LookupError(f"{type(self).__name__} has no command {path!r}")
+
+    def load_parts(self) -> ExtensionParts | None:
+        """Return the feature's routes, controllers, alerts and checks."""
+        return None
+
+    def load_component_factory(self) -> ComponentFactory | None:
+        """Return the function that creates the feature's components of a node. They start last and stop first."""
+        return None
+
+    def update_project(
+        self, client: Client, settings: Settings, path: Path | None, name: str, *, trial: bool | None
+    ) -> ProjectUpdateResult | None:
+        """Perform `projects update` if its arguments refer to a project of this feature. Raises BadProject."""
+        return None
