@@ -20,7 +20,7 @@ from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import EXTENSIONS_KEY, Command, Group
 from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.cli.guesses import rewrite_command_line
-from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, FROM_EXTENSION, HIDDEN_COMMANDS, SUBCOMMANDS
+from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.extensions.registry import EXTENSIONS
 from ringrift_cluster.node.extension import Extension
@@ -48,7 +48,7 @@ SUMMARIES = {name: summary for section in COMMANDS.values() for name, (summary, 
 LOCATIONS = {
     **{name: (module, attribute) for section in COMMANDS.values() for name, (_, module, attribute) in section.items()},
     **SUBCOMMANDS,
-    **HIDDEN_COMMANDS,
+    **cli_names.HIDDEN_COMMANDS,
 }
 
 
@@ -94,16 +94,18 @@ class RootCommandGroup(Group):
 
     def _import_command(self, path: str) -> click.Command:
         module, attribute = LOCATIONS[path]
+        is_hidden = path in cli_names.HIDDEN_COMMANDS
         target: Callable[..., Any]
         if (module, attribute) == EMPTY_GROUP:
             target = Group(help=SUMMARIES[path])
         elif (module, attribute) == FROM_EXTENSION:
             target = self._extensions_by_path[path].load_command(path)
         else:
-            target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
+            package = "compat" if is_hidden else "cli"
+            target = getattr(import_module(f"ringrift_cluster.{package}.commands.{module}"), attribute)
         command = target if isinstance(target, click.Command) else Command(path.split()[-1], target)
         self._add_aliases_and_default(command, path)
-        return _copy_as_hidden_command(command) if path in HIDDEN_COMMANDS else command
+        return _copy_as_hidden_command(command) if is_hidden else command
 
     def _add_aliases_and_default(self, command: click.Command, path: str) -> None:
         """Add the aliases of a command and its subcommands. A group without a subcommand runs its `list` command."""
@@ -240,12 +242,10 @@ def run_command_line() -> None:
     """Run the command-line interface and exit the process."""
     completion_request = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
     if completion_request.startswith("complete_"):
-        from ringrift_cluster.cli.core import completion
+        from ringrift_cluster.compat.commands.completion import answer_legacy_completion_request
 
         raise SystemExit(
-            not completion.answer_legacy_completion_request(
-                build_application(), completion_request.removeprefix("complete_")
-            )
+            not answer_legacy_completion_request(build_application(), completion_request.removeprefix("complete_"))
         )
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):

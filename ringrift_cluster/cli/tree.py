@@ -111,10 +111,3 @@ SUBCOMMANDS = {
     "cluster raft": ("raft", "raft_app"),
     "cluster examples": ("examples", "list_or_print_example_files"),
 }
-
-#: Like SUBCOMMANDS, for commands that no help lists and that are not an alias, because their arguments or output
-#: differ from those of every standard command. A path can be a single word.
-HIDDEN_COMMANDS: dict[str, tuple[str, str]] = {
-    "abtest": ("abtests", "app"),
-    "gauntlet": ("gauntlets", "app"),
-}

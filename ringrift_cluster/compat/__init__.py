@@ -7,7 +7,9 @@
 | job reports that specify a work item instead of a job | `reports` | converted to a report for the item's job |
 | names of fields, parameters, counts and events | `names` | mapped to the current names |
 | names of CLI commands | `cli_names` | mapped to the current names |
+| the `gauntlet` and `abtest` commands, and completion scripts | `commands` | kept, but not listed in the help |
 | environment variables | `variables` | mapped to node settings |
+| the root token in a CLI environment variable | `shell_fallbacks` | used if no other setting provides a token |
 | background loops in `/status` | `loops` | mapped to the loops that replace them |
 
 Other compatibility code is outside this package, because lower layers need it or it belongs to another feature:
@@ -19,8 +21,6 @@ Other compatibility code is outside this package, because lower layers need it o
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
-| the root token in a CLI environment variable | `ringrift_cluster/config/shell_fallbacks.py` |
-| shell completion scripts | `answer_legacy_completion_request` in `ringrift_cluster/cli/core/completion.py` |
 | the hosts file | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

@@ -68,6 +68,12 @@ COMMANDS = {
     "tournaments": "tournament",
     "voter": "cluster voters",
 }
+#: Path to (module in `compat.commands`, attribute), for commands that no help lists and that are not an alias, because
+#: their arguments or output differ from those of every standard command.
+HIDDEN_COMMANDS = {
+    "abtest": ("abtests", "app"),
+    "gauntlet": ("gauntlets", "app"),
+}
 #: For each command, the option name from an earlier release and the standard name.
 OPTIONS = {
     "doctor": {"--config": "--config-file"},

@@ -24,6 +24,7 @@ from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
 from executors.storage.addresses import is_loopback
+from ringrift_cluster.compat.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
 from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
@@ -51,7 +52,6 @@ from ringrift_cluster.config.members import (
 )
 from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 from ringrift_cluster.security.trust import extract_certificates

@@ -3,11 +3,10 @@
 import re
 from pathlib import Path
 
-from ringrift_cluster.cli.tree import HIDDEN_COMMANDS
 from ringrift_cluster.compat import cli_names
 
 ROOT = Path(__file__).parents[2]
-HIDDEN_PATHS = {*cli_names.COMMANDS, *HIDDEN_COMMANDS}
+HIDDEN_PATHS = {*cli_names.COMMANDS, *cli_names.HIDDEN_COMMANDS}
 #: A command after the program's name, or in backquotes. Without a second word, the latter may be a field name.
 COMMAND = re.compile(r"(?<![/\w])ringrift-node ([a-z][a-z -]*)|(?<![^\s(\[\"])`(?!ringrift)([a-z-]+ [a-z-][a-z -]*)")
 #: The sections that list the aliases.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from contextlib import redirect_stderr
 from dataclasses import fields
 from io import StringIO
@@ -15,10 +14,8 @@ from click.exceptions import Exit
 from click.shell_completion import (
     BashComplete,
     CompletionItem,
-    ShellComplete,
     add_completion_class,
     get_completion_class,
-    split_arg_string,
 )
 
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
@@ -75,23 +72,6 @@ class BashCompletion(BashComplete):
 
     def format_completion(self, item: CompletionItem[str]) -> str:
         return f"{item.type},{item.value.removeprefix(self._before)}"
-
-
-def answer_legacy_completion_request(cli: click.Command, shell: str) -> bool:
-    """Respond to a completion script installed by an earlier release, and return whether there are completions."""
-    if shell == "bash":
-        bash = BashCompletion(cli, {}, NAME, COMPLETE_VARIABLE)
-        items = bash.get_completions(*bash.get_completion_args())
-        click.echo("\n".join(bash.format_completion(item).partition(",")[2] for item in items))
-        return bool(items)
-    typed = os.environ.get("_TYPER_COMPLETE_ARGS", "")
-    words = [*split_arg_string(typed)[1:], *([""] if typed.endswith(" ") else [])]
-    items = ShellComplete(cli, {}, NAME, COMPLETE_VARIABLE).get_completions(words[:-1], words[-1] if words else "")
-    if shell == "zsh":
-        click.echo(shlex.join(["compadd", "-U", "--", *(item.value for item in items)]))
-    elif os.environ.get("_TYPER_COMPLETE_FISH_ACTION") == "get-args":
-        click.echo("\n".join(item.value for item in items))
-    return bool(items)
 
 
 def _detect_shell() -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.compat.shell_fallbacks import resolve_cli_environment_fallbacks
 from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.derived_config import (
     NodeConfig,
@@ -18,7 +19,6 @@ from ringrift_cluster.config.derived_config import (
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_node_id
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.shell_fallbacks import resolve_cli_environment_fallbacks
 from tests.support.messages import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"
