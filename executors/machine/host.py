@@ -18,7 +18,7 @@ from typing import NamedTuple, Protocol
 import psutil
 
 from executors.machine import cgroups
-from executors.process import shim
+from executors.process import boot_clock
 from statemachine.types import Gpu
 
 GIB = 1024**3
@@ -68,7 +68,7 @@ class HostClock:
     """The machine's real clocks. The time since boot includes suspended time."""
 
     def boot_s(self) -> float:
-        return shim.seconds_since_boot()
+        return boot_clock.seconds_since_boot()
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000

@@ -1,4 +1,4 @@
 """The shim that supervises a job's process, and functions that control shims.
 
-`shim`, `control` and `tree_commit` are uploaded to SSH hosts, so they use only the Python 3.8 standard library.
+Every module except `shim_client` is uploaded to SSH hosts, and so uses only the Python 3.8 standard library.
 """

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from executors.process import job_cache, shim, short_tmpdir, tree_commit
+from executors.process import job_cache, job_processes, program_start, shim, shim_files, short_tmpdir, tree_commit
 from executors.storage.file_copies import ProgramNotInstalled, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
@@ -49,7 +49,7 @@ class ProcessIdentity(NamedTuple):
 
 def read_process_start_ticks(pid: int) -> int:
     """Return a process's start time, or 0 if it has exited or is a zombie."""
-    stat = shim.read_proc_stat(pid)
+    stat = job_processes.read_proc_stat(pid)
     if stat is not None:
         return 0 if stat[0] in "ZX" else stat[1]
     if platform.system() == "Linux":
@@ -135,15 +135,19 @@ def start_shim(
 def _write_order_and_spawn_shim(
     job_dir: Path, order: Mapping[str, Any], lease_ends_at_s: float, boot_id: str, secrets: Mapping[str, str]
 ) -> ProcessIdentity:
-    shim.write_lease(str(job_dir), lease_ends_at_s)
-    shim.write_atomically(str(job_dir / "order.json"), json.dumps({**order, "open_files": OPEN_FILES}))
+    shim_files.write_lease(str(job_dir), lease_ends_at_s)
+    shim_files.write_atomically(str(job_dir / "order.json"), json.dumps({**order, "open_files": OPEN_FILES}))
     log = os.open(job_dir / "shim.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
     try:
         # Avoid os.posix_spawn, because the Python builds of conda and uv do not support its `setsid` argument.
         process = subprocess.Popen(
             [*SHIM, str(job_dir)],
             # SHIM_VARIABLE allows the shim to be found even if its PID was never recorded.
-            env={**_build_minimal_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
+            env={
+                **_build_minimal_environment(),
+                SHIM_VARIABLE: str(job_dir),
+                program_start.SECRETS: json.dumps(dict(secrets)),
+            },
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -165,7 +169,7 @@ def _build_minimal_environment() -> dict[str, str]:
 def find_job_pids(job_dir: Path, name: str) -> list[int]:
     """Return the PIDs of processes whose environment variable `name` is set to the job directory."""
     if Path("/proc/self/environ").exists():
-        return shim.find_job_pids(str(job_dir), name)
+        return job_processes.find_job_pids(str(job_dir), name)
     import psutil
 
     pids = []
@@ -269,11 +273,11 @@ def kill_leftover_processes(job_dir: Path, boot_id: str) -> bool:
     Processes are found by the recorded process group, and by the job directory in their environment. This call blocks
     for up to 5 seconds.
     """
-    group = shim.read_recorded_process_group(str(job_dir))
+    group = job_processes.read_recorded_process_group(str(job_dir))
     for pid in find_job_pids(job_dir, "RINGRIFT_JOB_DIR"):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    have_all_exited = shim.kill_process_group(group, str(job_dir))
+    have_all_exited = job_processes.kill_process_group(group, str(job_dir))
     short_tmpdir.delete_links(str(job_dir))
     return have_all_exited
 
@@ -288,7 +292,7 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     The command and its environment are read from order.json. `argv` is used only if that file has no result command.
     This call blocks. Raises ResultCommandError.
     """
-    order = shim.read_json_record(str(job_dir / "order.json")) or {}
+    order = shim_files.read_json_record(str(job_dir / "order.json")) or {}
     argv = order.get("result") or argv
     log = job_dir / "result-command.log"
     # The program has already finished, so an unusable cache must not discard its result.

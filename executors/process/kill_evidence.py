@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from executors.process import control as process_control
-from executors.process import memory_samples, oom_kills, shim
+from executors.process import memory_samples, oom_kills, shim_files
 
 EVIDENCE_FILE = "kill-evidence.json"
 #: Jobs count as killed together if their last samples are this close. A shortage of memory can stall a shim for long.
@@ -32,8 +32,8 @@ def record_kill_evidence(job_dir: Path) -> dict[str, Any] | None:
     with _lock:
         sample = _read_sample_of_unexplained_kill(job_dir)
         if sample is None:
-            return shim.read_json_record(str(job_dir / EVIDENCE_FILE))
-        has_guard_survived = (job_dir / shim.SHIM_KILLED_FILE).exists()
+            return shim_files.read_json_record(str(job_dir / EVIDENCE_FILE))
+        has_guard_survived = (job_dir / shim_files.SHIM_KILLED_FILE).exists()
         samples = {job_dir: sample}
         if not has_guard_survived:
             samples.update(_find_jobs_killed_together(job_dir, sample))
@@ -49,7 +49,7 @@ def record_kill_evidence(job_dir: Path) -> dict[str, Any] | None:
 
 def save_kill_evidence(job_dir: Path, evidence: dict[str, Any]) -> None:
     with contextlib.suppress(OSError):  # Without evidence, the kill is not held against the job.
-        shim.write_atomically(str(job_dir / EVIDENCE_FILE), json.dumps(evidence))
+        shim_files.write_atomically(str(job_dir / EVIDENCE_FILE), json.dumps(evidence))
 
 
 def _wait_for_guard(job_dir: Path) -> None:
@@ -65,7 +65,7 @@ def _is_supervised(job_dir: Path) -> bool:
 def _read_sample_of_unexplained_kill(job_dir: Path) -> dict[str, Any] | None:
     if (job_dir / "exit.json").exists() or (job_dir / EVIDENCE_FILE).exists():
         return None
-    sample = shim.read_json_record(str(job_dir / memory_samples.SAMPLE_FILE))
+    sample = shim_files.read_json_record(str(job_dir / memory_samples.SAMPLE_FILE))
     return sample if sample is not None and isinstance(sample.get("at_s"), (int, float)) else None
 
 
@@ -76,6 +76,6 @@ def _find_jobs_killed_together(job_dir: Path, own_sample: dict[str, Any]) -> dic
         if sample is None or sample.get("boot_id") != own_sample.get("boot_id"):
             continue
         is_simultaneous = abs(sample["at_s"] - own_sample["at_s"]) <= SAME_KILL_S
-        if is_simultaneous and not _is_supervised(folder) and not (folder / shim.SHIM_KILLED_FILE).exists():
+        if is_simultaneous and not _is_supervised(folder) and not (folder / shim_files.SHIM_KILLED_FILE).exists():
             samples[folder] = sample
     return samples

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct, ValidationError, convert
 
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import shim_files
 from executors.process.control import ProcessIdentity, is_process_alive, reap_child
 
 #: Interval for polling a shim's exit if pidfds are not available.
@@ -93,7 +93,7 @@ def start_shim(
 
 def read_exit_record(job_dir: Path) -> ExitRecord | None:
     """Return a job's exit record, or None if its shim did not write a valid record."""
-    record = shim.read_json_record(str(job_dir / "exit.json"))
+    record = shim_files.read_json_record(str(job_dir / "exit.json"))
     try:
         return convert(record, ExitRecord) if record is not None else None
     except ValidationError:
@@ -102,7 +102,7 @@ def read_exit_record(job_dir: Path) -> ExitRecord | None:
 
 def renew_lease(job_dir: Path, ends_at_s: float) -> None:
     """Set the expiry time of a job's lease. Raises OSError."""
-    shim.write_lease(str(job_dir), ends_at_s)
+    shim_files.write_lease(str(job_dir), ends_at_s)
 
 
 async def wait_for_shim_exit(process: ProcessIdentity, boot_id: str) -> None:

@@ -32,7 +32,7 @@ from msgspec import Struct
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.jobs.output_lines import read_output_since
-from executors.process import shim
+from executors.process import shim_files
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
@@ -174,7 +174,7 @@ class LossRecorder:
                 self._save_state()
 
     def _save_state(self) -> None:
-        shim.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
+        shim_files.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
 
     def _restore_saved_state(self) -> None:
         """Restore the state saved by a previous node process, and repair its event file."""

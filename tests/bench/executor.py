@@ -35,8 +35,8 @@ from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, bu
 from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import boot_id
+from executors.process import boot_clock, shim, shim_client
 from executors.process import control as process_control
-from executors.process import shim, shim_client
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
@@ -67,9 +67,9 @@ def quantiles(values: list[float]) -> str:
 
 
 def program_s(*words: str) -> float:
-    began = shim.seconds_since_boot()
+    began = boot_clock.seconds_since_boot()
     subprocess.run([sys.executable, "-I", "-S", *words], stderr=subprocess.DEVNULL, check=False)
-    return shim.seconds_since_boot() - began
+    return boot_clock.seconds_since_boot() - began
 
 
 async def measure(starts: int, jobs: int, data: Path) -> None:
@@ -81,7 +81,7 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
 
     def start(folder: Path, *rest: Any) -> process_control.ProcessIdentity:
         process = real(folder, *rest)
-        begun[folder.name] = shim.seconds_since_boot()
+        begun[folder.name] = boot_clock.seconds_since_boot()
         return process
 
     shim_client.start_shim = start
@@ -92,12 +92,14 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     to_shim, to_program, empty, idle = [], [], [], []
     for number in range(starts):
         cluster.add_work(f"s{number}", "sleep")
-        placed = shim.seconds_since_boot()
+        placed = boot_clock.seconds_since_boot()
         job = cluster.place_work(f"s{number}", "n1")
         folder = data / "jobs" / f"{job.job}-{job.fence}"
         await wait_until_async((folder / "pids.json").exists)
         to_shim.append(begun[folder.name] - placed)
-        to_program.append((folder / "pids.json").stat().st_mtime - (time.time() - shim.seconds_since_boot() + placed))
+        to_program.append(
+            (folder / "pids.json").stat().st_mtime - (time.time() - boot_clock.seconds_since_boot() + placed)
+        )
         empty.append(program_s("-c", "pass"))
         idle.append(program_s(shim.__file__, "/nonexistent"))
     print(f"interpreter     {quantiles(empty)}")
@@ -111,14 +113,14 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     await wait_until_async(lambda: one.status().running == jobs, timeout_s=120)
     await wait_until_async(lambda: len(list((data / "jobs").glob("*/pids.json"))) == jobs, timeout_s=120)
 
-    began = shim.seconds_since_boot()
+    began = boot_clock.seconds_since_boot()
     await one.stop()
     await life
     two = agent(cluster, data)
-    began = shim.seconds_since_boot()
+    began = boot_clock.seconds_since_boot()
     life = asyncio.create_task(two.run())
     await wait_until_async(lambda: two.status().running == jobs, timeout_s=60)
-    print(f"adoption        {jobs} jobs in {(shim.seconds_since_boot() - began) * 1000:.0f} ms")
+    print(f"adoption        {jobs} jobs in {(boot_clock.seconds_since_boot() - began) * 1000:.0f} ms")
     await wait_until_async(lambda: two.status().joined)
 
     shims = [psutil.Process(a.process.pid) for a in two.runners.values() if a.process]

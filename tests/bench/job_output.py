@@ -15,8 +15,8 @@ import tempfile
 from pathlib import Path
 
 from executors.machine import host
+from executors.process import boot_clock, shim_client
 from executors.process import control as process_control
-from executors.process import shim, shim_client
 from executors.process.shim_client import ShimJobSpec
 from executors.tracking.recorder import LOSS_KEYWORDS
 from tests.support.waiting import wait_until
@@ -45,7 +45,7 @@ def measure_run_time(argv: tuple[str, ...], *, has_shim: bool) -> float:
         folder = Path(name)
         if has_shim:
             order = ShimJobSpec(argv, dict(os.environ), name, log_keywords=KEYWORDS)
-            process = shim_client.start_shim(folder, order, shim.seconds_since_boot() + 600, host.boot_id())
+            process = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + 600, host.boot_id())
             wait_until(lambda: shim_client.read_exit_record(folder), "the program to exit", 300.0)
             process_control.reap_child(process.pid)
         else:

@@ -15,7 +15,7 @@ from executors.agent.reconcile import LocalJobPhase
 from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import job_processes
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings import Timing
@@ -159,7 +159,9 @@ async def run_agent_node(
 def list_job_pids(data_dir: Path) -> list[int]:
     folders = [str(p) for p in (data_dir / "jobs").iterdir()]
     return [
-        pid for f in folders for pid in (*shim.find_job_pids(f), *shim.find_job_pids(f, process_control.SHIM_VARIABLE))
+        pid
+        for f in folders
+        for pid in (*job_processes.find_job_pids(f), *job_processes.find_job_pids(f, process_control.SHIM_VARIABLE))
     ]
 
 

@@ -15,7 +15,7 @@ import httpx
 from executors.agent.options import AgentOptions
 from executors.agent.reconcile import LocalJobPhase
 from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.process import shim
+from executors.process import job_processes
 from executors.storage.store import BlobStore
 from ringrift_cluster.extensions.ssh_client.login import SshTarget
 from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
@@ -123,7 +123,7 @@ class SshGatewaySite:
         return list(jobs.iterdir()) if jobs.is_dir() else []
 
     def list_remote_job_pids(self) -> list[int]:
-        return [pid for folder in self.list_remote_job_dirs() for pid in shim.find_job_pids(str(folder))]
+        return [pid for folder in self.list_remote_job_dirs() for pid in job_processes.find_job_pids(str(folder))]
 
     def assign_job(self, work: str, template: Template, **more: Any) -> Any:
         self.cluster.change_setting("template/t", template)

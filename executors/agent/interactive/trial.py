@@ -19,8 +19,8 @@ from executors.jobs.job_dir import BadInputName, JobDir, ProgramContext
 from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
+from executors.process import boot_clock, job_cache, kill_evidence, shim_client
 from executors.process import control as process_control
-from executors.process import job_cache, kill_evidence, shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.results import collect, killed_shims
 from executors.results.missing_gpu import explain_missing_gpu
@@ -159,7 +159,7 @@ class Trial:
         start_s = time.monotonic()
         try:
             process = shim_client.start_shim(
-                self.folder.path, order, shim.seconds_since_boot() + LEASE_S, boot_id, self._secrets
+                self.folder.path, order, boot_clock.seconds_since_boot() + LEASE_S, boot_id, self._secrets
             )
         except OSError as error:
             raise TrialError(f"cannot start the job's shim process: {error}") from error
@@ -170,7 +170,7 @@ class Trial:
         while process_control.is_process_alive(process, boot_id):
             now = time.monotonic()
             if now - renewed_s >= RENEW_S:
-                shim_client.renew_lease(self.folder.path, shim.seconds_since_boot() + LEASE_S)
+                shim_client.renew_lease(self.folder.path, boot_clock.seconds_since_boot() + LEASE_S)
                 renewed_s = now
             is_overdue = stop_after_s and now - start_s >= stop_after_s
             if not stop_cause and (interrupted() or is_overdue):

@@ -24,21 +24,26 @@ from typing import TYPE_CHECKING, Any
 from executors.jobs import checkpoint_archive, checkpoint_contents, checkpoint_snapshot, input_files
 from executors.machine import cgroups, host
 from executors.machine.host import Clock
-from executors.process import control as process_control
 from executors.process import (
+    boot_clock,
     job_cache,
     job_output,
+    job_processes,
     kill_evidence,
     log_files,
     log_writer,
     memory_samples,
     oom_kills,
     output_filters,
+    program_start,
     shim,
+    shim_files,
+    shim_watchdog,
     short_tmpdir,
     stop_signals,
     tree_commit,
 )
+from executors.process import control as process_control
 from executors.storage import directory_archive, durable_files, file_copies, paced_writes, packed_tree, tar_extraction
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.reservations import DiskReservations
@@ -213,6 +218,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
+    modules += [boot_clock, job_processes, program_start, shim_files, shim_watchdog]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
     files |= {f"ringrift_cluster/extensions/ssh_hosts/remote/{file.name}": file for file in folder.glob("*.py")}

@@ -31,7 +31,7 @@ from executors.machine.gpu.nvml import (
     GpuScanResult,
     create_placeholder_gpu,
 )
-from executors.process import job_cache, kill_evidence, shim
+from executors.process import job_cache, kill_evidence, shim_files
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
@@ -469,9 +469,12 @@ class SshDriver:
         record = await self._files.read_remote_file(folder.name, "exit.json", MAX_BODY_BYTES)
         if record is not None:
             await run_in_thread_pool(
-                self._limits.disk, shim.write_atomically, str(folder / "exit.json"), record.decode("utf-8", "replace")
+                self._limits.disk,
+                shim_files.write_atomically,
+                str(folder / "exit.json"),
+                record.decode("utf-8", "replace"),
             )
-        return await run_in_thread_pool(self._limits.disk, shim.read_json_record, str(folder / "exit.json"))
+        return await run_in_thread_pool(self._limits.disk, shim_files.read_json_record, str(folder / "exit.json"))
 
     async def discard_checkpoint(self, folder: JobDir) -> None:
         name = id_to_file_name(folder.work)

@@ -13,7 +13,7 @@ from syrupy.assertion import SnapshotAssertion
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from executors.agent.reconcile import plan_job_actions
 from executors.agent.runner.restart_policy import RestartDenied, add_restart_count_to_error, decide_restart_delay_s
-from executors.process.shim import require_shebang_interpreter
+from executors.process.program_start import require_shebang_interpreter
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.config.ssh_addresses import parse_login
 from tests.executors.agent import test_reconcile

@@ -19,7 +19,7 @@ from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runner.job_runners import JobRunnerRegistry
 from executors.agent.runner.steps import results
 from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.process import shim
+from executors.process import shim_files
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import PlaceWork
@@ -50,12 +50,12 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
     async with run_agent_node(tmp_path) as one:
         job = await one.start_program(WAIT)
         folder = str(one.folder(job.job))
-        first = shim.read_lease(folder, 0.0)
-        await one.cluster.advance_until(lambda: shim.read_lease(folder, 0.0) > first)
+        first = shim_files.read_lease(folder, 0.0)
+        await one.cluster.advance_until(lambda: shim_files.read_lease(folder, 0.0) > first)
         one.cluster.is_disconnected = True
         refused = one.cluster.refused_heartbeats
         await one.cluster.advance_until(lambda: one.cluster.refused_heartbeats > refused + 3)
-        end = shim.read_lease(folder, 0.0)
+        end = shim_files.read_lease(folder, 0.0)
         assert end == pytest.approx(one.agent.runtime.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
         assert end < one.cluster.clock.boot_s() + job.lease_ms / 1000
 

@@ -23,7 +23,7 @@ from executors.drivers.local import LocalDriver
 from executors.engines import version_players
 from executors.jobs.cache_names import build_cache_name
 from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.process import shim
+from executors.process import job_processes
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
 from executors.storage.store import BlobStore
@@ -123,7 +123,7 @@ def fleet(tmp_path: Path) -> Iterator[Callable[..., None]]:
 def building(one: AgentNode) -> list[int]:
     """Return the process IDs of running builds."""
     places = [str(path) for path in (one.data_dir / "projects").glob("*/build")]
-    return [pid for place in places for pid in shim.find_job_pids(place, "RINGRIFT_JOB_DIR")]
+    return [pid for place in places for pid in job_processes.find_job_pids(place, "RINGRIFT_JOB_DIR")]
 
 
 def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_their_own(fleet: Any) -> None:

@@ -18,7 +18,7 @@ from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_test_job
 from executors.drivers.local import LocalDriver
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import job_processes
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
@@ -126,11 +126,11 @@ async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) ->
         clock = ManualClock()
         probes = ProbeRunner(ObservedDriver(tmp_path, threads, threads), tmp_path, clock=clock)
         probe = asyncio.create_task(probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)}))
-        await wait_until_async(lambda: is_started.is_set() and shim.find_job_pids(str(tmp_path), "PROBE"))
+        await wait_until_async(lambda: is_started.is_set() and job_processes.find_job_pids(str(tmp_path), "PROBE"))
         clock.advance(0.5)
         with pytest.raises(ProbeError, match=r"\b0\.5\b"):
             await probe
-    await wait_until_async(lambda: not shim.find_job_pids(str(tmp_path), "PROBE"))
+    await wait_until_async(lambda: not job_processes.find_job_pids(str(tmp_path), "PROBE"))
     assert not list((tmp_path / "jobs").iterdir())
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from executors.machine import host
-from executors.process import shim
+from executors.process import boot_clock
 
 
 def test_the_facts_of_this_machine_are_plausible(tmp_path: Path) -> None:
@@ -24,7 +24,7 @@ def test_the_boot_id_is_the_same_for_every_process_of_a_boot() -> None:
 
 
 def test_the_boot_clock_moves_forward() -> None:
-    first = shim.seconds_since_boot()
+    first = boot_clock.seconds_since_boot()
     assert host.HostClock().boot_s() >= first > 0
 
 

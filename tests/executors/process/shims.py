@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from executors.machine import host
+from executors.process import boot_clock, job_processes, shim_client
 from executors.process import control as process_control
-from executors.process import shim, shim_client
 from executors.process.shim_client import ExitRecord, ShimJobSpec
 from tests.support.waiting import wait_until
 
@@ -24,7 +24,7 @@ class ShimJob:
         (folder / "tmp").mkdir(mode=0o700, parents=True, exist_ok=True)
         variables = {**os.environ, "RINGRIFT_JOB_DIR": str(folder), "TMPDIR": str(folder / "tmp"), **env}
         order = ShimJobSpec(tuple(argv), variables, str(folder), **{"grace_s": 600.0, **order_fields})
-        self.shim = shim_client.start_shim(folder, order, shim.seconds_since_boot() + 6000, BOOT_ID)
+        self.shim = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + 6000, BOOT_ID)
 
     def read_log(self, stream: str = "stdout") -> str:
         path = self.folder / f"{stream}.log"
@@ -44,7 +44,7 @@ class ShimJob:
 
     def set_lease(self, seconds: float) -> float:
         """Let the lease expire after `seconds`, and return that time."""
-        ends_at_s = shim.seconds_since_boot() + seconds
+        ends_at_s = boot_clock.seconds_since_boot() + seconds
         shim_client.renew_lease(self.folder, ends_at_s)
         self.wake_shim()
         return ends_at_s
@@ -56,7 +56,7 @@ class ShimJob:
         """Wait for a much shorter time than the default grace period, and check that no process has survived."""
         record = wait_until(lambda: shim_client.read_exit_record(self.folder), timeout_s=120.0, interval_s=0.005)
         assert record is not None
-        assert not shim.find_job_pids(str(self.folder))
+        assert not job_processes.find_job_pids(str(self.folder))
         return record
 
 

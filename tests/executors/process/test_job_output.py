@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from executors.machine import host
+from executors.process import boot_clock, job_processes, shim_client, shim_files
 from executors.process import control as process_control
-from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ExitRecord, ShimJobSpec
 from tests.support.disks import fill, small_disk
@@ -33,7 +33,7 @@ def run_script(folder: Path, script: str, signals: Path | None = None, **fields:
     """Run a bash script under a shim. `$SIGNALS` is a directory through which the test and the script synchronize."""
     env = {**os.environ, "RINGRIFT_JOB_DIR": str(folder), "PYTHON": sys.executable, "SIGNALS": str(signals or folder)}
     order = ShimJobSpec(("bash", "-c", script), env, str(folder), **fields)
-    process = shim_client.start_shim(folder, order, shim.seconds_since_boot() + 600, BOOT)
+    process = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + 600, BOOT)
     try:
         yield process
     finally:
@@ -100,8 +100,8 @@ def test_the_lease_the_last_lines_and_the_exit_code_survive_a_disk_that_stays_fu
     with small_disk(tmp_path / "disk", 8) as disk, run_script(disk, script, tmp_path):
         wait_until((disk / "pids.json").exists, "the program")
         fill(disk / "filler")
-        shim_client.renew_lease(disk, ends_at_s := round(shim.seconds_since_boot()) + 900.0)
-        assert shim.read_lease(str(disk), 0.0) == ends_at_s
+        shim_client.renew_lease(disk, ends_at_s := round(boot_clock.seconds_since_boot()) + 900.0)
+        assert shim_files.read_lease(str(disk), 0.0) == ends_at_s
         (tmp_path / "go").touch()
         assert wait_for_exit(disk).code == 7
         gaps = assert_log_shows_output(read_whole_log(disk), OUTPUT)
@@ -117,7 +117,7 @@ def test_a_process_that_keeps_the_pipe_open_does_not_keep_the_job_running(tmp_pa
 @pytest.mark.parametrize("cwd", [".", "missing"], ids=["started", "not started"])
 def test_no_reserved_space_outlasts_the_job(tmp_path: Path, cwd: str) -> None:
     order = ShimJobSpec(("true",), dict(os.environ), str(tmp_path / cwd))
-    shim_client.start_shim(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
+    shim_client.start_shim(tmp_path, order, boot_clock.seconds_since_boot() + 600, BOOT)
     wait_for_exit(tmp_path)
     assert not [*tmp_path.glob("*.spare"), *tmp_path.glob("*.reserved")]
 
@@ -135,7 +135,7 @@ def test_the_guard_stores_the_output_that_a_killed_shim_has_not_read(tmp_path: P
     with run_script(tmp_path, f"echo before; {UNTIL_GO}; echo after; touch printed; sleep 600") as process:
         wait_until(lambda: read_whole_log(tmp_path), "the first line")
         os.kill(process.pid, signal.SIGSTOP)
-        wait_until(lambda: shim.read_proc_stat(process.pid)[0] == "T", "the shim to stop")
+        wait_until(lambda: job_processes.read_proc_stat(process.pid)[0] == "T", "the shim to stop")
         (tmp_path / "go").touch()
         wait_until((tmp_path / "printed").exists, "the second line")
         os.kill(process.pid, signal.SIGKILL)

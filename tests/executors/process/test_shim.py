@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from executors.machine import host
+from executors.process import boot_clock, job_processes, program_start, shim_client, shim_files
 from executors.process import control as process_control
-from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ExitRecord, ShimJobSpec
 from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
@@ -39,7 +39,7 @@ class Kept:
         self.folder = folder
         environment = dict(os.environ) | {"RINGRIFT_JOB_DIR": str(folder)}
         order = ShimJobSpec((sys.executable, "-c", code), environment, str(folder), **terms)  # type: ignore[arg-type]
-        self.identity = shim_client.start_shim(folder, order, shim.seconds_since_boot() + lease_s, BOOT)
+        self.identity = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + lease_s, BOOT)
 
     @property
     def program(self) -> int:
@@ -52,7 +52,7 @@ class Kept:
 
     def set_lease(self, seconds: float) -> float:
         """Set the lease to expire after `seconds` and return the expiry time."""
-        ends_at_s = shim.seconds_since_boot() + seconds
+        ends_at_s = boot_clock.seconds_since_boot() + seconds
         shim_client.renew_lease(self.folder, ends_at_s)
         os.kill(self.identity.pid, signal.SIGCHLD)  # wakes the shim, which otherwise reads the lease once a second
         return ends_at_s
@@ -114,7 +114,7 @@ def test_the_exit_code_and_both_streams_are_kept(keep: Keep) -> None:
 
 def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: Path) -> None:
     order = ShimJobSpec(("/no/such/program",), {}, str(tmp_path))
-    identity = shim_client.start_shim(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
+    identity = shim_client.start_shim(tmp_path, order, boot_clock.seconds_since_boot() + 600, BOOT)
     wait_for_shim(lambda: shim_client.read_exit_record(tmp_path) is not None)
     record = shim_client.read_exit_record(tmp_path)
     assert record is not None
@@ -142,7 +142,7 @@ def test_script_without_an_interpreter_is_not_reported_as_missing(tmp_path: Path
         assert os.strerror(errno.ENOENT) not in str(refused.value)
         assert os.strerror(errno.ENOEXEC) not in str(refused.value)
     with pytest.raises(FileNotFoundError, match=said):
-        shim.require_shebang_interpreter("play", {"PATH": f"/nowhere:{tmp_path}"})
+        program_start.require_shebang_interpreter("play", {"PATH": f"/nowhere:{tmp_path}"})
 
 
 def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_
         folder = tmp_path / f"job{lead}"
         folder.mkdir()
         order = ShimJobSpec(("/" + lead + "\u00e9" * 1500,), {}, str(tmp_path))
-        identity = shim_client.start_shim(folder, order, shim.seconds_since_boot() + 600, BOOT)
+        identity = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + 600, BOOT)
         wait_for_shim(lambda identity=identity: not process_control.is_process_alive(identity, BOOT))
         process_control.reap_child(identity.pid)
         record = shim_client.read_exit_record(folder)
@@ -209,7 +209,7 @@ def test_a_program_keeps_its_grace_period_when_sigterm_kills_its_wrapper(
     process_control.request_graceful_stop(kept.identity, BOOT)
     assert kept.ended().cause == "stop"
     assert (kept.folder / "saved").exists() == saves
-    assert not shim.find_job_pids(str(kept.folder))
+    assert not job_processes.find_job_pids(str(kept.folder))
 
 
 def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
@@ -243,18 +243,18 @@ def test_a_lease_that_is_about_to_lapse_sends_sigterm_first(keep: Keep) -> None:
 def test_a_renewed_lease_lets_the_program_live_past_the_old_one(keep: Keep) -> None:
     lease_s = 0.5
     while True:
-        first_end_s = shim.seconds_since_boot() + lease_s
+        first_end_s = boot_clock.seconds_since_boot() + lease_s
         kept = keep(UNTIL_GO, lease_s=lease_s, grace_s=0.0, margin_s=0.0)
         wait_for_shim(
             lambda kept=kept: (
                 (kept.folder / "pids.json").exists() or not process_control.is_process_alive(kept.identity, BOOT)
             )
         )
-        shim_client.renew_lease(kept.folder, shim.seconds_since_boot() + 600)
-        if shim.seconds_since_boot() < first_end_s - 0.001:
+        shim_client.renew_lease(kept.folder, boot_clock.seconds_since_boot() + 600)
+        if boot_clock.seconds_since_boot() < first_end_s - 0.001:
             break
         lease_s *= 2  # the renewal came too late to prove anything
-    wait_for_shim(lambda: shim.seconds_since_boot() > first_end_s + 0.2)
+    wait_for_shim(lambda: boot_clock.seconds_since_boot() > first_end_s + 0.2)
     (kept.folder / "go").touch()
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 0, "exited")
@@ -295,7 +295,7 @@ def test_grandchild_outside_the_process_group_is_found_by_its_marker(keep: Keep)
 
 
 def guard_of(kept: Kept) -> int:
-    (found,) = set(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid}
+    (found,) = set(job_processes.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid}
     return found
 
 
@@ -313,7 +313,9 @@ def test_a_guard_that_is_killed_is_replaced_and_the_attempt_goes_on(keep: Keep) 
     child, first = child_of(kept), guard_of(kept)
     os.kill(first, signal.SIGKILL)
     wait_for_shim(
-        lambda: not there(first) and len(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) == 2
+        lambda: (
+            not there(first) and len(job_processes.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) == 2
+        )
     )
     second = guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
@@ -324,12 +326,13 @@ def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
     kept = keep(parent(own=True), margin_s=0.0, grace_s=0.0)
     child, guard = child_of(kept), guard_of(kept)
     # A guard sleeps until the end of the lease that it has read, so only its replacement sees the shorter lease.
-    shim_client.renew_lease(kept.folder, shim.seconds_since_boot() + 1.0)
+    shim_client.renew_lease(kept.folder, boot_clock.seconds_since_boot() + 1.0)
     os.kill(guard, signal.SIGKILL)
 
     def is_replaced() -> bool:
         return bool(
-            set(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid, guard}
+            set(job_processes.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE))
+            - {kept.identity.pid, guard}
         )
 
     wait_for_shim(lambda: is_replaced() or not process_control.is_process_alive(kept.identity, BOOT))
@@ -375,14 +378,14 @@ def test_a_shim_lives_on_when_the_process_that_started_it_is_killed(tmp_path: Pa
 import os, signal, sys
 from pathlib import Path
 from executors.machine import host
-from executors.process import shim, shim_client
+from executors.process import boot_clock, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 order = shim_client.ShimJobSpec((sys.executable, "-c", {UNTIL_GO!r}), mark, {str(folder)!r})
-process = shim_client.start_shim(Path({str(folder)!r}), order, shim.seconds_since_boot() + 600, host.boot_id())
+process = shim_client.start_shim(Path({str(folder)!r}), order, boot_clock.seconds_since_boot() + 600, host.boot_id())
 print(process.pid, process.ticks, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
-    began_s = shim.seconds_since_boot()
+    began_s = boot_clock.seconds_since_boot()
     dead = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30, check=False)
     assert dead.returncode == -signal.SIGKILL
     pid, ticks = map(int, dead.stdout.split())
@@ -392,7 +395,7 @@ os.kill(os.getpid(), signal.SIGKILL)
     record = shim_client.read_exit_record(folder)
     assert record is not None
     assert (record.code, record.signal, record.cause, record.error) == (0, 0, "exited", "")
-    assert began_s <= record.started_at_s <= record.ended_at_s <= shim.seconds_since_boot() + 0.001
+    assert began_s <= record.started_at_s <= record.ended_at_s <= boot_clock.seconds_since_boot() + 0.001
 
 
 def test_a_lease_lapses_without_the_process_that_started_the_shim(tmp_path: Path) -> None:
@@ -402,11 +405,11 @@ def test_a_lease_lapses_without_the_process_that_started_the_shim(tmp_path: Path
 import os, signal, sys
 from pathlib import Path
 from executors.machine import host
-from executors.process import shim, shim_client
+from executors.process import boot_clock, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 program = (sys.executable, "-c", "import time; time.sleep(60)")
 order = shim_client.ShimJobSpec(program, mark, "/", grace_s=0.2, margin_s=100.0)
-shim_client.start_shim(Path({str(folder)!r}), order, shim.seconds_since_boot() + 100.6, host.boot_id())
+shim_client.start_shim(Path({str(folder)!r}), order, boot_clock.seconds_since_boot() + 100.6, host.boot_id())
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)
@@ -414,7 +417,7 @@ os.kill(os.getpid(), signal.SIGKILL)
     record = shim_client.read_exit_record(folder)
     assert record is not None
     assert record.cause == "lease"
-    assert not shim.find_job_pids(str(folder))
+    assert not job_processes.find_job_pids(str(folder))
 
 
 def test_another_process_with_the_same_pid_is_never_taken_for_ours() -> None:
@@ -426,11 +429,11 @@ def test_another_process_with_the_same_pid_is_never_taken_for_ours() -> None:
 
 
 def test_the_lease_file_keeps_its_value_when_it_cannot_be_read(tmp_path: Path) -> None:
-    assert shim.read_lease(str(tmp_path), 12.5) == 12.5
+    assert shim_files.read_lease(str(tmp_path), 12.5) == 12.5
     (tmp_path / "lease").write_text("nonsense")
-    assert shim.read_lease(str(tmp_path), 12.5) == 12.5
-    shim.write_lease(str(tmp_path), 99.25)
-    assert shim.read_lease(str(tmp_path), 12.5) == 99.25
+    assert shim_files.read_lease(str(tmp_path), 12.5) == 12.5
+    shim_files.write_lease(str(tmp_path), 99.25)
+    assert shim_files.read_lease(str(tmp_path), 12.5) == 99.25
 
 
 def test_nobody_else_may_read_what_a_program_was_started_with(keep: Keep) -> None:
@@ -468,7 +471,7 @@ def test_program_does_not_inherit_the_nodes_oom_protection(tmp_path: Path) -> No
     score = tmp_path / "oom_score_adj"
     for before, after in (("-500\n", "0"), ("0\n", "0\n"), ("300\n", "300\n")):
         score.write_text(before)
-        shim.clear_oom_protection(str(score))
+        program_start.clear_oom_protection(str(score))
         assert score.read_text() == after
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from executors.process import shim, stop_signals
+from executors.process import job_processes, stop_signals
 from tests.executors.process import stop_programs
 from tests.executors.process.shims import ShimJob, run_under_shim
 from tests.support.waiting import wait_until
@@ -123,7 +123,7 @@ def test_paused_wrappers_and_the_link_to_tmpdir_do_not_outlive_a_killed_shim(tmp
         job.wait_for_lines("stopping")
         assert link.is_symlink()
         os.kill(job.shim.pid, signal.SIGKILL)
-        wait_until(lambda: not shim.find_job_pids(str(tmp_path)) and not link.is_symlink(), interval_s=0.005)
+        wait_until(lambda: not job_processes.find_job_pids(str(tmp_path)) and not link.is_symlink(), interval_s=0.005)
 
 
 def test_other_processes_are_terminated_last_but_the_commands_of_a_trap_finish(tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ def test_other_processes_are_terminated_last_but_the_commands_of_a_trap_finish(t
             wait_until(lambda: not background_process.is_alive(), interval_s=0.005)
             assert shell.communicate("\n")[0] == "finished\n"
         finally:
-            shim.signal_process_group(shell.pid, signal.SIGKILL)
+            job_processes.signal_process_group(shell.pid, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("has_proc", [True, False])

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.jobs.job_dir import JobDir
-from executors.process import shim
+from executors.process import boot_clock, shim_files
 from executors.process.shim_client import ExitRecord, ShimJobSpec
 from executors.results.collect import determine_job_outcome
 from executors.results.outcome import Failure
@@ -67,6 +67,6 @@ def run_under_shim(parent: Path, *argv: str) -> JobDir:
     env = {**os.environ, "LC_ALL": "C", "OMP_NUM_THREADS": "1", "OOM_COUNTER": str(counter), "TMPDIR": "/tmp"}
     order = ShimJobSpec(argv, env, str(folder.path), grace_s=1)
     (folder.path / "order.json").write_bytes(msgspec.json.encode(order))
-    shim.write_lease(str(folder.path), shim.seconds_since_boot() + 300)
+    shim_files.write_lease(str(folder.path), boot_clock.seconds_since_boot() + 300)
     subprocess.run([sys.executable, "-c", SHIM_WITH_MOCK_CGROUP, str(folder.path)], check=True, timeout=300)
     return folder

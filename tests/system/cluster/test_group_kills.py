@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from executors.process import memory_samples, oom_kills, shim
+from executors.process import job_processes, memory_samples, oom_kills, shim_files
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
@@ -66,7 +66,7 @@ def kill_and_restart_container(cluster: TestCluster, round_number: int, used_byt
 
     def is_measured(name: str, job_bytes: int) -> bool:
         paths = container.folder.glob(f"jobs/{name}.{round_number}-*/{memory_samples.SAMPLE_FILE}")
-        samples = (shim.read_json_record(str(path)) or {} for path in paths)
+        samples = (shim_files.read_json_record(str(path)) or {} for path in paths)
         has_sample = any(sample["used_bytes"] == used_bytes and sample["job_bytes"] > job_bytes for sample in samples)
         return has_sample and read_item(voter, name)["status"] == "running"
 
@@ -81,7 +81,7 @@ def kill_and_restart_container(cluster: TestCluster, round_number: int, used_byt
 
 
 def has_processes(job_dir: Path) -> bool:
-    return bool(shim.find_job_pids(str(job_dir)))
+    return bool(job_processes.find_job_pids(str(job_dir)))
 
 
 def read_item(voter: NodeProcess, name: str) -> Any:

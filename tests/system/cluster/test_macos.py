@@ -19,8 +19,9 @@ def python(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str
 
 def test_the_simulation_removes_calls_and_kernel_files() -> None:
     script = (
-        "import os; from executors.process import shim; from executors.machine import cgroups\n"
-        "print(hasattr(os, 'sched_getaffinity'), shim.read_proc_stat(os.getpid()), cgroups.count_usable_cores() > 0)"
+        "import os; from executors.process import job_processes; from executors.machine import cgroups\n"
+        "print(hasattr(os, 'sched_getaffinity'), job_processes.read_proc_stat(os.getpid()), "
+        "cgroups.count_usable_cores() > 0)"
     )
     assert python("-c", script).stdout.split() == ["False", "None", "True"]
 

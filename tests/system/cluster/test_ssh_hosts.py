@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from executors.process import shim
+from executors.process import job_processes
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
@@ -69,7 +69,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
     finally:
         made.stop()
         for path in folder.glob("roots/*/*/jobs/*"):
-            shim.kill_process_group(0, str(path))
+            job_processes.kill_process_group(0, str(path))
         for server in servers:
             server.kill()
 

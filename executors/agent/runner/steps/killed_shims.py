@@ -7,7 +7,7 @@ from pathlib import Path
 
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
-from executors.process import shim, shim_client
+from executors.process import shim_client, shim_files
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.results import killed_shims
 from statemachine.feature_levels import KILLED_SHIMS
@@ -33,7 +33,7 @@ async def attribute_killed_shim(runner: JobContext, outcome: JobOutcome) -> None
 
 
 def _read_kill_evidence(job_dir: Path) -> killed_shims.KillEvidence | None:
-    return killed_shims.decode_kill_evidence(shim.read_json_record(str(job_dir / EVIDENCE_FILE)))
+    return killed_shims.decode_kill_evidence(shim_files.read_json_record(str(job_dir / EVIDENCE_FILE)))
 
 
 async def _has_node_kept_running(runner: JobContext) -> bool:

@@ -15,7 +15,7 @@ from typing import Any
 
 from executors.jobs import checkpoint_archive
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import shim_files
 
 #: Name of the checkpoint archive in a job directory.
 CHECKPOINT_ARCHIVE = "checkpoint.tar"
@@ -65,7 +65,7 @@ class RemoteAgentDirectory:
                 raise HostClaimedByOtherAgent(
                     f"this host is claimed by agent incarnation {owner}, which is newer than {incarnation}"
                 )
-            shim.write_atomically(str(self.path / "owner"), json.dumps({"incarnation": incarnation}))
+            shim_files.write_atomically(str(self.path / "owner"), json.dumps({"incarnation": incarnation}))
             self._incarnation = incarnation
 
     @contextlib.contextmanager
@@ -77,7 +77,7 @@ class RemoteAgentDirectory:
             yield
 
     def _read_owner_incarnation(self) -> int:
-        owner = shim.read_json_record(str(self.path / "owner")) or {}
+        owner = shim_files.read_json_record(str(self.path / "owner")) or {}
         return int(owner.get("incarnation", -1))
 
     @contextlib.contextmanager

@@ -13,8 +13,8 @@ from typing import Any
 
 from executors.jobs import checkpoint_archive, checkpoint_contents, checkpoint_snapshot
 from executors.jobs.input_files import STATE_DIR, place_inputs_in_job_dir
+from executors.process import boot_clock, job_cache, job_processes, kill_evidence, shim_files
 from executors.process import control as process_control
-from executors.process import job_cache, kill_evidence, shim
 from executors.process.control import ProcessIdentity
 from executors.storage import directory_archive
 from executors.storage.file_copies import remove_tree
@@ -74,7 +74,8 @@ class JobRequestHandler:
         folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name), self._root.hold_ownership_lock():
             if (folder / "order.json").exists():
-                time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
+                # A new shim cannot be found by its environment until it has called exec.
+                time.sleep(job_processes.EXEC_DELAY_S)
                 if running_shim := process_control.find_job_shim_process(folder, self._boot_id):
                     return {"pid": running_shim.pid, "ticks": running_shim.ticks}
                 if (folder / "exit.json").exists():
@@ -109,7 +110,7 @@ class JobRequestHandler:
             alive = process_control.is_process_alive(process, self._boot_id)
             if alive and request["lease"]:
                 with contextlib.suppress(OSError):
-                    shim.write_lease(str(folder), request["lease"])
+                    shim_files.write_lease(str(folder), request["lease"])
             if alive and request["signal"]:
                 send_signal = (
                     process_control.request_graceful_stop
@@ -136,7 +137,7 @@ class JobRequestHandler:
             statuses[name] = {"alive": alive, "files": files, "logs": logs}
         response = {
             "boot_id": self._boot_id,
-            "boot_s": shim.seconds_since_boot(),
+            "boot_s": boot_clock.seconds_since_boot(),
             "disk": self._root.measure_disk_space(),
             "jobs": statuses,
         }

@@ -16,8 +16,8 @@ from typing import Any, BinaryIO
 
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.machine import cgroups
+from executors.process import boot_clock, job_cache
 from executors.process import control as process_control
-from executors.process import job_cache, shim
 from executors.storage.file_copies import ProgramNotInstalled
 from ringrift_cluster.extensions.ssh_hosts.remote.files import (
     DigestMismatch,
@@ -118,7 +118,7 @@ class HostServer:
         hidden_prefixes = ("SSH_", "RINGRIFT_")
         return {
             "boot_id": self._boot_id,
-            "boot_s": shim.seconds_since_boot(),
+            "boot_s": boot_clock.seconds_since_boot(),
             "root": str(self.root.path),
             "python": sys.executable,
             "version": platform.python_version(),

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import heuristic_weights
 from executors.process import control as process_control
-from executors.process import shim
+from executors.process import job_processes
 from executors.results import collect
 from executors.types import Report
 from statemachine.settings import codec as settings_codec
@@ -531,7 +531,7 @@ def test_a_grandchild_with_a_session_of_its_own_and_a_clean_environment_is_ended
     assert report.verdict == "completed"
     child = int((trial.folder.out / "a.jsonl").read_text())
     assert process_control.read_process_start_ticks(child) == 0
-    assert shim.find_job_pids(str(trial.folder.path)) == []
+    assert job_processes.find_job_pids(str(trial.folder.path)) == []
 
 
 def test_a_daemon_that_a_script_leaves_in_its_first_moment_is_ended_with_it(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from executors.agent.state_db import StateDbError
-from executors.process import shim
+from executors.process import shim_files
 from ringrift_cluster.extensions.ssh_hosts.connection import SshConnection
 from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
 from statemachine import settings
@@ -53,7 +53,7 @@ async def taken_by_another(one: SshGatewaySite) -> int:
 
 
 def owner(one: SshGatewaySite) -> int:
-    return (shim.read_json_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
+    return (shim_files.read_json_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
 
 
 async def test_disconnected_gateway_does_not_reclaim_a_host(

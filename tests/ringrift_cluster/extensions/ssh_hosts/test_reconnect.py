@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from executors.jobs.logs import JobLogReader
-from executors.process import shim
+from executors.process import boot_clock, shim_files
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.types import Input
 from tests.executors.agents import GAMES, STUBBORN, build_python_template
@@ -118,11 +118,11 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
         one.proxy.closed = True
         one.proxy.cut()
         (folder,) = map(str, one.list_remote_job_dirs())
-        assert 0 < shim.read_lease(folder, 0.0) <= shim.seconds_since_boot() + job.lease_ms / 1000
+        assert 0 < shim_files.read_lease(folder, 0.0) <= boot_clock.seconds_since_boot() + job.lease_ms / 1000
 
         def has_ended_by_lease() -> bool:
             # Written at each poll, because a renewal that was in transit may still arrive.
-            shim.write_lease(folder, shim.seconds_since_boot())
+            shim_files.write_lease(folder, boot_clock.seconds_since_boot())
             return not one.list_remote_job_pids()
 
         await wait_until_async(has_ended_by_lease)

@@ -22,8 +22,8 @@ import msgspec
 import pytest
 
 from executors.jobs.checkpoint_archive import BadCheckpoint
+from executors.process import boot_clock
 from executors.process import control as process_control
-from executors.process import shim
 from executors.storage.limits import RateLimiter
 from executors.storage.reservations import DiskReservations, NoRoom
 from ringrift_cluster.extensions.ssh_hosts.connection import read_module_sources_for_host
@@ -173,7 +173,7 @@ def test_repeated_start_request_is_idempotent(post: HostServer, tmp_path: Path) 
     post.jobs.populate_job_dir("w-1", [], "", "w", "", {"spec.json": "{}"}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import time; time.sleep(60)"], folder)
-    made = [post.jobs.start_shim("w-1", asked, shim.seconds_since_boot() + 60) for _ in range(2)]
+    made = [post.jobs.start_shim("w-1", asked, boot_clock.seconds_since_boot() + 60) for _ in range(2)]
     assert made[0] == made[1]
     assert post.jobs.find_running_shim("w-1", 0, 0) == {**made[0], "ended": False}
     post.jobs.kill_and_delete_job("w-1")
@@ -186,7 +186,7 @@ def test_a_program_on_a_host_gets_secrets_that_no_file_has(post: HostServer, tmp
     post.jobs.populate_job_dir("w-1", [], "", "w", "", {}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import os; print(len(os.environ['KEY']))"], folder)
-    post.jobs.start_shim("w-1", asked, shim.seconds_since_boot() + 60, {"KEY": "s3cret"})
+    post.jobs.start_shim("w-1", asked, boot_clock.seconds_since_boot() + 60, {"KEY": "s3cret"})
     deadline = time.monotonic() + 60
     while not (folder / "exit.json").exists():
         assert time.monotonic() < deadline

@@ -13,7 +13,7 @@ import pytest
 
 from executors.agent.runner.steps.killed_shims import SHUTDOWN_NOTICE_S
 from executors.process import control as process_control
-from executors.process import memory_samples, shim
+from executors.process import memory_samples, shim_files
 from statemachine.commands.work import RunCommand
 from statemachine.feature_levels import KILLED_SHIMS
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -55,7 +55,7 @@ async def kill_node_with_jobs(node: AgentNode) -> None:
 
 
 def read_sample(node: AgentNode, job: Job) -> dict[str, int]:
-    return shim.read_json_record(str(node.folder(job.job) / memory_samples.SAMPLE_FILE)) or {}
+    return shim_files.read_json_record(str(node.folder(job.job) / memory_samples.SAMPLE_FILE)) or {}
 
 
 def set_container_memory(node: AgentNode, job: Job, used_bytes: int, limit_bytes: int) -> None:
@@ -92,7 +92,7 @@ async def test_shim_that_fails_by_itself_is_not_held_against_the_job(tmp_path: P
     async with run_agent_node(tmp_path) as node:
         job = node.assign_job(build_python_template("import os; os.mkdir('exit.json')"))
         await wait_for_failure(node, job)
-        assert not (node.folder(job.job) / shim.SHIM_KILLED_FILE).exists()
+        assert not (node.folder(job.job) / shim_files.SHIM_KILLED_FILE).exists()
         assert (node.cluster.work("w").status, node.cluster.work("w").attempts) == ("pending", 0)
 
 

@@ -1,0 +1,141 @@
+"""Starts a job's program with the environment and the limits from order.json.
+
+The shim imports this module, so its rules apply here too.
+"""
+
+# pathlib would double the shim's start-up time.
+# ruff: noqa: PTH123
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import signal
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+if TYPE_CHECKING or __package__:
+    from executors.process import job_output, short_tmpdir, stop_signals
+else:
+    import job_output
+    import short_tmpdir
+    import stop_signals
+
+#: Environment variable that passes the job's secrets to the shim as JSON, so that they are never written to disk.
+SECRETS = "RINGRIFT_PROGRAM_ENV"
+
+
+def exec_program(order: dict[str, Any], argv: list[str]) -> None:
+    """Replace this process with `argv`, using the environment and limits from order.json.
+
+    Raises OSError, ValueError and TypeError if the command cannot be started.
+    """
+    import resource  # Imported lazily, because the shim itself does not need it.
+
+    if order["nice"]:
+        os.nice(order["nice"])
+    # These fields are optional, because during an upgrade the node process may be older than this file.
+    if order.get("cpus") and hasattr(os, "sched_setaffinity"):
+        os.sched_setaffinity(0, order["cpus"])
+    if order.get("open_files") is not None:
+        try:
+            _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (order["open_files"], hard))
+        except (OSError, ValueError):
+            pass  # The hard limit has been lowered, so the job keeps the inherited limit.
+    clear_oom_protection()
+    os.chdir(order["cwd"])
+    require_shebang_interpreter(argv[0], order["env"])
+    env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
+    if "grace_s" in order:
+        env = stop_signals.add_torchrun_variables(env, order["grace_s"], order.get("stop_target", "group"))
+    os.execvpe(argv[0], argv, env)  # noqa: S606
+
+
+def shorten_tmpdir(order: dict[str, Any], job_dir: str) -> short_tmpdir.ShortTmpdir:
+    """If the order asks for it, replace TMPDIR in its environment with a short path to the same directory."""
+    tmpdir = short_tmpdir.ShortTmpdir(job_dir)
+    if order.get("short_tmpdir") and not tmpdir.create_link_if_needed():
+        link_dirs = ", ".join(short_tmpdir.list_link_dirs())
+        print(f"shim: TMPDIR may be too long for sockets; cannot link to it from {link_dirs}", file=sys.stderr)  # noqa: T201
+    if tmpdir.path:
+        order["env"]["TMPDIR"] = tmpdir.path
+    return tmpdir
+
+
+def require_shebang_interpreter(program: str, env: dict[str, str]) -> None:
+    """Raise FileNotFoundError if a script's shebang line does not specify an existing interpreter.
+
+    The kernel's error for this case is "No such file or directory", which wrongly suggests that the script is missing.
+    """
+    folders = [""] if "/" in program else [f"{folder}/" for folder in os.get_exec_path(env)]
+    path = next((folder + program for folder in folders if os.access(folder + program, os.X_OK)), "")
+    try:
+        with open(path, "rb") as file:
+            line = file.readline(256)
+    except OSError:
+        return  # exec will report the error.
+    fault = ""
+    if line.startswith(b"\xef\xbb\xbf#!"):
+        fault = "has a byte order mark before #!; save the file without it"
+    elif line.startswith(b"#!") and line.endswith(b"\r\n"):
+        fault = "ends in a carriage return; save the file with Unix line endings"
+    elif line.startswith(b"#!") and (names := line[2:].split()) and not os.access(names[0], os.F_OK):
+        fault = f"specifies the interpreter {os.fsdecode(names[0])}, which does not exist"
+    if fault:
+        raise FileNotFoundError(errno.ENOENT, f"the first line of {path} {fault}")
+
+
+def clear_oom_protection(score: str = "/proc/self/oom_score_adj") -> None:
+    """Remove any OOM killer protection that was inherited from the node process. Linux only."""
+    try:
+        with open(score, encoding="utf-8") as file:
+            if int(file.read(16)) >= 0:
+                return
+        with open(score, "w", encoding="utf-8") as file:
+            file.write("0")
+    except (OSError, ValueError):
+        pass  # This is not Linux, or the score cannot be changed.
+
+
+def start_job_process(order: dict[str, Any], output: job_output.JobOutput) -> int:
+    """Start the job's process as the leader of a new process group, and return its PID.
+
+    Raises OSError, with the executable's name, if the process could not be started.
+    """
+    streams = [
+        os.open(order.get("stdin") or os.devnull, os.O_RDONLY),
+        os.open(order["stdout"], os.O_WRONLY) if order.get("stdout") else os.dup(output.write_ends["stdout"]),
+        os.dup(output.write_ends["stderr"]),
+    ]
+    reader, writer = os.pipe()  # A successful exec closes this pipe. A failed exec writes its error to it.
+    pid = os.fork()
+    if pid == 0:
+        try:
+            os.setpgid(0, 0)
+            for target, stream in enumerate(streams):
+                os.dup2(stream, target)
+            for number in (signal.SIGPIPE, signal.SIGHUP, signal.SIGINT):
+                signal.signal(number, signal.SIG_DFL)
+            exec_program(order, order["argv"])
+        except (OSError, ValueError, TypeError) as error:
+            os.write(writer, str(error).encode()[:2048])
+        finally:
+            os._exit(127)
+    os.close(writer)
+    try:
+        os.setpgid(pid, pid)  # Both parent and child call this, so that the group exists before it is signaled.
+    except OSError:
+        pass
+    for stream in streams:
+        os.close(stream)
+    error_text = os.read(reader, 4096).decode("utf-8", "replace")  # The text may be cut in the middle of a character.
+    os.close(reader)
+    if error_text:
+        os.waitpid(pid, 0)
+        raise OSError(f"{order['argv'][0]} could not be started in {order['cwd']}: {error_text}")
+    return pid
