@@ -32,8 +32,10 @@ from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir
 from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.shim_client import ExitRecord
-from executors.results import launchers, outcome, stopped_matches, summary
-from executors.results.outcome import TERMINATED, Failure, ResultFile, ResultOutput, Success
+from executors.results import classification, exit_status, launchers, outcome, result_format, stopped_matches, summary
+from executors.results.exit_status import TERMINATED
+from executors.results.outcome import Failure, Success
+from executors.results.result_format import ResultFile, ResultOutput
 from executors.results.summary import SummaryCountsAndMetrics
 from executors.storage import directory_archive
 from executors.text import decoder_errors
@@ -98,7 +100,7 @@ def determine_job_outcome(
     """
     exit_record = shim_client.read_exit_record(folder.path)
     if is_result_optional and exit_record is not None and exit_record.cause == "exited":
-        has_succeeded = outcome.has_exited_successfully(exit_record, template)
+        has_succeeded = exit_status.has_exited_successfully(exit_record, template)
         if has_succeeded and folder.read_result_file() is None:
             return outcome.build_success_without_result(exit_record.code)
     verdict = _determine_outcome_of_process(
@@ -121,21 +123,21 @@ def _diagnose_failure_behind_launcher(
     gang_rank: int | None,
 ) -> Failure | None:
     """Return the failure that a failed job would have had without its launcher, or None if its own failure stands."""
-    was_stopped = outcome.was_program_stopped(ended, stop_cause)
+    was_stopped = exit_status.was_program_stopped(ended, stop_cause)
     if (was_stopped and gang_rank is None) or template.exit_codes.get(ended.code, "verdict") != "verdict":
         return None
     stderr = logs.read_last_visible_lines(folder.path, "stderr", launchers.MAX_LINES, launchers.MAX_BYTES)
     stdout = logs.read_last_visible_lines(folder.path, "stdout", launchers.MAX_LINES, launchers.MAX_BYTES)
     program = launchers.find_program_exit(ended, template.argv, stderr, stdout, was_stopped=was_stopped)
-    if program is None or outcome.has_exited_successfully(program.record, template):
+    if program is None or exit_status.has_exited_successfully(program.record, template):
         return None
     stdout_tail = _keep_last_lines(program.stdout)
     last_output = error_summary.combine_stderr_and_stdout(_keep_last_lines(program.stderr), stdout_tail)
-    failure = outcome.classify_failed_exit(program.record, template, last_output, stdout_tail, notice)
+    failure = classification.classify_failed_exit(program.record, template, last_output, stdout_tail, notice)
     # The other members of a gang can report their connection errors before this launcher has exited, and the job is
     # then stopped. A rank other than 0 succeeds without a result. Only a definite interruption overrides either.
-    if was_stopped or (gang_rank and outcome.has_exited_successfully(ended, template)):
-        number = outcome.get_terminating_signal(program.record)
+    if was_stopped or (gang_rank and exit_status.has_exited_successfully(ended, template)):
+        number = exit_status.get_terminating_signal(program.record)
         was_killed = number == signal.SIGKILL or (number == signal.SIGTERM and not was_stopped)
         was_interrupted = was_killed or failure.error_class in ("oom", SHARED_MEMORY)
         return failure if was_interrupted and program.is_certain else None
@@ -159,9 +161,12 @@ def _determine_outcome_of_process(
     """Determine a job's outcome from the exit status of the process that the shim started."""
     is_match = stopped_matches.is_match(work.spec)
     if is_match and exit_record is not None:
-        if exit_record.cause == "exited" and outcome.has_exited_successfully(exit_record, template):
+        if exit_record.cause == "exited" and exit_status.has_exited_successfully(exit_record, template):
             stop_cause = ""  # The program finished before the stop request reached it.
-        elif outcome.was_program_stopped(exit_record, stop_cause) or outcome.get_exit_code(exit_record) == TERMINATED:
+        elif (
+            exit_status.was_program_stopped(exit_record, stop_cause)
+            or exit_status.get_exit_code(exit_record) == TERMINATED
+        ):
             return _determine_stopped_match_outcome(folder, work, template, exit_record, stop_cause, notice, timeout_ms)
     verdict = _determine_outcome_from_all_output(folder, work, template, exit_record, stop_cause, run_command, notice)
     if isinstance(verdict, Failure) or not verdict.stopped:
@@ -179,16 +184,16 @@ def _determine_stopped_match_outcome(
     """Return the last sound result of a match that a signal stopped, or a failure if there is none."""
     if not stopped_matches.belongs_to_search(work):
         for result in _iter_results_of_stopped_match(folder, template, ended):
-            verdict = outcome.classify_job_outcome(ended, result, work, template, "asked")
+            verdict = classification.classify_job_outcome(ended, result, work, template, "asked")
             if isinstance(verdict, Success) and stopped_matches.has_only_whole_groups(verdict, work.spec, template):
                 return _add_stop_cause_metric(verdict, stop_cause)
-    if ended.after_stop is None and not outcome.was_program_stopped(ended, stop_cause):
+    if ended.after_stop is None and not exit_status.was_program_stopped(ended, stop_cause):
         last_output = logs.read_last_output_lines(folder.path, LAST_LINES)  # The program may have signaled itself.
     else:
         last_output = stopped_matches.read_last_lines_before_stop(folder.path, ended)
     if stop_cause == "timeout":
-        return stopped_matches.build_time_limit_failure(work, timeout_ms, last_output, outcome.get_exit_code(ended))
-    return outcome.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
+        return stopped_matches.build_time_limit_failure(work, timeout_ms, last_output, exit_status.get_exit_code(ended))
+    return classification.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
 
 
 def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: ExitRecord) -> Iterator[bytes]:
@@ -209,7 +214,7 @@ def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: Ex
 
 def _add_stop_cause_metric(success: Success, stop_cause: str) -> Success:
     """Record that the time limit stopped a job. The cluster knows the reason only for a stop that it requested."""
-    if stop_cause != "timeout" or not success.stopped or len(success.metrics) >= outcome.MAX_METRICS:
+    if stop_cause != "timeout" or not success.stopped or len(success.metrics) >= result_format.MAX_METRICS:
         return success
     return replace(success, metrics={**success.metrics, "stopped_by": "time limit"})
 
@@ -232,7 +237,7 @@ def _determine_outcome_from_all_output(
         return Failure(
             "infrastructure", error_summary.summarize_process_failure("the job's shim process failed", trace)
         )
-    result, no_result_error = folder.read_result_file(), outcome.NO_RESULT
+    result, no_result_error = folder.read_result_file(), classification.NO_RESULT
     if result is None and exit_record is not None and has_result_collection_rules(template):
         try:
             required_counts = summary.get_strictly_validated_count_names(work.spec, template)
@@ -242,7 +247,7 @@ def _determine_outcome_from_all_output(
     last_output = logs.read_last_output_lines(folder.path, LAST_LINES)
     stdout_tail = logs.read_last_visible_lines(folder.path, "stdout", LAST_LINES)
     no_result_error = error_summary.summarize_process_failure(no_result_error, last_output)
-    return outcome.classify_job_outcome(
+    return classification.classify_job_outcome(
         exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
     )
 
@@ -259,10 +264,10 @@ def collect_result(
 
     Return None if the way the program exited rules out a result. `needed` lists the counts that the work item requires.
     """
-    if not outcome.does_exit_allow_result(ended, template, stop_cause):
+    if not exit_status.does_exit_allow_result(ended, template, stop_cause):
         return None
-    stopped = outcome.was_program_stopped(ended, stop_cause)
-    completed = outcome.has_exited_successfully(ended, template) and not stopped
+    stopped = exit_status.was_program_stopped(ended, stop_cause)
+    completed = exit_status.has_exited_successfully(ended, template) and not stopped
     try:
         result = ResultFile()
         if completed and template.result:
@@ -498,7 +503,7 @@ def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
 def _parse_result_command_output(program: str, printed: bytes) -> ResultFile:
     for text in (printed, printed.rstrip().rpartition(b"\n")[2]):
         try:
-            return outcome.decode_result(text)
+            return result_format.decode_result(text)
         except UNDECODABLE as error:
             problem = decoder_errors.explain(error)
     raise NoUsableResult(f"the result command {program} did not print a valid result: {problem}")

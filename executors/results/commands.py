@@ -8,7 +8,7 @@ from pathlib import Path
 
 from executors.jobs import logs
 from executors.process import shim_client
-from executors.results import outcome
+from executors.results import classification, exit_status, outcome
 from executors.results.collect import LAST_LINES
 from executors.results.outcome import Failure, Success
 from statemachine.schema.work import Work
@@ -25,10 +25,10 @@ def determine_command_outcome(
     ended = shim_client.read_exit_record(folder)
     if ended is not None and ended.cause == "exited":
         stop_cause = ""  # The command finished before the stop request reached it.
-        if outcome.has_exited_successfully(ended, template):
+        if exit_status.has_exited_successfully(ended, template):
             return outcome.build_success_without_result()
     last_output = logs.read_last_output_lines(folder, LAST_LINES)
-    failure = outcome.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
+    failure = classification.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
     assert isinstance(failure, Failure)  # Every success has a result.
     if ended is not None and ended.cause == "spawn":
         is_missing = f"[Errno {errno.ENOENT}]" in ended.error

@@ -17,7 +17,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from executors.results.outcome import OUT_OF_MEMORY_ADVICE, Failure
+from executors.results.outcome import Failure
+from executors.results.output_errors import OUT_OF_MEMORY_ADVICE
 from statemachine.jobs.retries import KILLED_EXIT_CODE
 
 #: The share of the limit that indicates a shortage by itself, as the kernel does not count the kills of systemd-oomd.

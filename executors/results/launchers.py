@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from executors.jobs import error_summary
 from executors.process.shim_client import ExitRecord
 from executors.results import machine_errors, torchrun, tracebacks
-from executors.results.outcome import CRASH_SIGNALS, get_terminating_signal
+from executors.results.exit_status import CRASH_SIGNALS, get_terminating_signal
 from executors.results.torchrun import ReportedExit
 
 #: The part of each log to examine. A report of torchrun can contain a traceback for each of its workers.

@@ -22,7 +22,7 @@ from executors.jobs import error_summary, logs, output_patterns
 from executors.jobs.output_lines import read_output_since
 from executors.jobs.templates import parse_config_key, used_parameter_names
 from executors.process.shim_client import ExitRecord
-from executors.results import outcome, summary
+from executors.results import result_format, summary
 from executors.results.outcome import Failure, Success
 from executors.results.summary import SummaryCountsAndMetrics
 from executors.text import terminal
@@ -70,7 +70,7 @@ def is_result_file_unaffected_by_stop(result: bytes, ended: ExitRecord) -> bool:
     if ended.after_stop is not None and not ended.after_stop.wrote_result:
         return True
     try:
-        return outcome.decode_result(result).stopped
+        return result_format.decode_result(result).stopped
     except UNDECODABLE:
         return False
 

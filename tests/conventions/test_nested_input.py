@@ -17,7 +17,7 @@ from executors.engines import positions
 from executors.engines import protocol as engine_protocol
 from executors.game_records import counting, duplicates
 from executors.jobs import search_messages
-from executors.results import outcome
+from executors.results import result_format
 from executors.text import files as text_files
 from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
 from ringrift_cluster.projects import manifest
@@ -38,7 +38,7 @@ def nested(depth: int) -> str:
     [
         (positions.parse_game_positions, positions.InvalidGameRecordError),
         (engine_protocol.parse_response, engine_protocol.EngineResponseError),
-        (outcome.decode_result, UNDECODABLE),
+        (result_format.decode_result, UNDECODABLE),
         (
             lambda text: search_messages.decode_message_chunks(
                 {"part-0": text.decode()}, search_messages.CandidatesResponse

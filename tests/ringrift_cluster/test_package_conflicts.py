@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from executors.process.shim_client import ExitRecord
-from executors.results import outcome
+from executors.results import classification, output_errors
 from statemachine.settings.templates import Template
 
 ROOT = Path(__file__).parents[2]
@@ -74,5 +74,5 @@ def test_overwriting_the_other_distribution_is_only_a_warning(site: Path):
 )
 def test_the_error_of_a_job_explains_the_conflict(line: str, is_conflict: bool):
     ended = ExitRecord(code=1, signal=0, cause="exited")
-    failure = outcome.classify_failed_exit(ended, Template(("python",)), line, "", notice=False)
-    assert (outcome.PACKAGE_CONFLICT_ADVICE in failure.error) is is_conflict
+    failure = classification.classify_failed_exit(ended, Template(("python",)), line, "", notice=False)
+    assert (output_errors.PACKAGE_CONFLICT_ADVICE in failure.error) is is_conflict

@@ -24,8 +24,9 @@ from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
 from executors.results import collect, killed_shims
 from executors.results.missing_gpu import explain_missing_gpu
-from executors.results.outcome import Failure, Success, is_inside_out_dir
+from executors.results.outcome import Failure, Success
 from executors.results.progress import ProgressReader
+from executors.results.result_format import is_inside_out_dir
 from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled, remove_tree
 from executors.text.files import InvalidTextError

@@ -68,7 +68,8 @@ from executors.agent.state_db import JobRecord, suppress_state_db_errors
 from executors.backoff import Backoff
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
-from executors.results.outcome import Failure, may_be_gpu_fault
+from executors.results.outcome import Failure
+from executors.results.output_errors import may_be_gpu_fault
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob

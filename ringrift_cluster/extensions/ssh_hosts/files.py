@@ -18,8 +18,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
-from executors.results import collect, outcome
-from executors.results.outcome import decode_result
+from executors.results import collect, result_format
+from executors.results.result_format import decode_result
 from executors.storage.download import Download, OffsetStream
 from executors.storage.limits import RateLimiter
 from executors.storage.reservations import DiskReservations
@@ -216,7 +216,7 @@ def extract_output_globs_from_result(result: bytes) -> list[str]:
         outputs = decode_result(result).outputs
     except UNDECODABLE:
         return []
-    return [f"out/{_escape_glob(output.path)}" for output in outputs if outcome.is_inside_out_dir(output.path)]
+    return [f"out/{_escape_glob(output.path)}" for output in outputs if result_format.is_inside_out_dir(output.path)]
 
 
 def _escape_glob(path: str) -> str:

@@ -17,7 +17,8 @@ from executors.jobs import secrets_file, templates
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB
 from executors.machine.owner_hours import AvailabilitySchedule
-from executors.results.outcome import Failure, classify_job_outcome
+from executors.results.classification import classify_job_outcome
+from executors.results.outcome import Failure
 from executors.text import files as text_files
 from executors.text import numbers
 from executors.workloads.contract import WorkloadError

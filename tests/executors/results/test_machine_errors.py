@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from executors.results import machine_errors
-from executors.results.outcome import Failure, classify_job_outcome, may_be_gpu_fault
+from executors.results.classification import classify_job_outcome
+from executors.results.outcome import Failure
+from executors.results.output_errors import may_be_gpu_fault
 from tests.executors.results.test_outcome import PLAIN, code, work
 
 NCCL_ERROR = "DistBackendError: NCCL error in: NCCLUtils.cpp:77, unhandled system error\nLast error:\n"

@@ -9,18 +9,16 @@ from msgspec.structs import replace
 
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.process.shim_client import ExitRecord
-from executors.results.outcome import (
-    MAX_ERROR_CHARS,
-    MISSING_LOSSES_ADVICE,
+from executors.results.classification import (
     NO_RESULT,
-    OUT_OF_MEMORY_ADVICE,
     UNKNOWN_SENDER,
-    Failure,
-    Success,
     classify_job_outcome,
     classify_terminating_signal,
-    is_inside_out_dir,
 )
+from executors.results.outcome import MAX_ERROR_CHARS, Failure, Success
+from executors.results.output_errors import OUT_OF_MEMORY_ADVICE
+from executors.results.result_format import is_inside_out_dir
+from executors.results.validation import MISSING_LOSSES_ADVICE
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.templates import Template

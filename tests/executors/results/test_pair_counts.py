@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from executors.process.shim_client import ExitRecord
-from executors.results import collect, outcome
+from executors.results import classification, collect
 from executors.results.summary import parse_pentanomial_counts
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus
@@ -24,7 +24,9 @@ def test_printed_pair_counts_become_the_histogram_of_the_match(tmp_path: Path, t
     spec = AddWork("e", "evaluation", "chess", params={"participant_a": "new", "participant_b": "base"})
     ended = ExitRecord(0, 0, "exited")
     result = collect.collect_result(tmp_path, template, ended, "", bytes)
-    success = outcome.classify_job_outcome(ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", "")
+    success = classification.classify_job_outcome(
+        ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", ""
+    )
     assert success.match == MatchResult("new", "base", (Tally(1, 1, 220, 202, 1220),), (1, 200, 400, 220, 0))
     assert success.counts["games"] == 1642
 
@@ -38,7 +40,9 @@ def test_the_pattern_in_the_manual_reads_the_output_of_fastchess(tmp_path: Path,
     spec = AddWork("e", "evaluation", "chess", params={"participant_a": "new", "participant_b": "base"})
     ended = ExitRecord(0, 0, "exited")
     result = collect.collect_result(tmp_path, template, ended, "", bytes)
-    success = outcome.classify_job_outcome(ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", "")
+    success = classification.classify_job_outcome(
+        ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", ""
+    )
     assert success.match.histogram == (3, 20, 41, 22, 14)
 
 

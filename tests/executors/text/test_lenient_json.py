@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec import ValidationError
 
-from executors.results.outcome import ResultFile, decode_result
+from executors.results.result_format import ResultFile, decode_result
 from executors.text import lenient_json
 from statemachine.errors import UNDECODABLE
 

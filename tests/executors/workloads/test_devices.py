@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 import torch
 
-from executors.results.outcome import Failure, classify_job_outcome
+from executors.results.classification import classify_job_outcome
+from executors.results.outcome import Failure
 from executors.workloads import devices, evaluation, games, selfplay, training
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.nn import net

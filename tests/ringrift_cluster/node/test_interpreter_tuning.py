@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from executors.results.outcome import ResultFile
+from executors.results.result_format import ResultFile
 from ringrift_cluster.node import interpreter_tuning
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template

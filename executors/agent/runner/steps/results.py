@@ -22,7 +22,8 @@ from executors.jobs.job_dir import JobDir
 from executors.results import collect as job_results
 from executors.results.commands import determine_command_outcome
 from executors.results.missing_gpu import explain_missing_gpu
-from executors.results.outcome import MAX_METRICS, Failure, ResultOutput, Success
+from executors.results.outcome import Failure, Success
+from executors.results.result_format import MAX_METRICS, ResultOutput
 from executors.storage import directory_archive
 from executors.storage.store import BlobStore
 from executors.storage.tar_extraction import TreeArchiveError

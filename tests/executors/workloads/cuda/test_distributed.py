@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 import torch
 
-from executors.results.outcome import Failure, classify_job_outcome
+from executors.results.classification import classify_job_outcome
+from executors.results.outcome import Failure
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED
 from tests.executors.results.test_outcome import PLAIN, code, work
 from tests.executors.workloads import programs

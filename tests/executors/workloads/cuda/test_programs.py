@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from executors.results.outcome import Failure, classify_job_outcome
+from executors.results.classification import classify_job_outcome
+from executors.results.outcome import Failure
 from executors.workloads.contract import EXIT_OK
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from tests.executors.results.test_outcome import PLAIN, code, work
