@@ -100,6 +100,13 @@ def read_exit_record(job_dir: Path) -> ExitRecord | None:
         return None
 
 
+def kill_leftover_processes(folder: Path, boot_id: str) -> None:
+    """Kill any processes that the shim of a finished job left running. Blocks."""
+    exit_record = read_exit_record(folder)
+    if exit_record is None or exit_record.error:
+        process_control.kill_leftover_processes(folder, boot_id)
+
+
 def renew_lease(job_dir: Path, ends_at_s: float) -> None:
     """Set the expiry time of a job's lease. Raises OSError."""
     shim_files.write_lease(str(job_dir), ends_at_s)

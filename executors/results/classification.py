@@ -2,7 +2,7 @@
 
 condition                                                    outcome
 exit code 0 (or one mapped to `verdict`), valid result       Success
-exit code 0, and the item needs no result (see `collect`)    Success
+exit code 0, and the item needs no result                    Success (see `finished_jobs`)
 stopped on request, valid result                             Success(stopped=True)
 anything else                                                Failure(error_class, text)
 

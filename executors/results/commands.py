@@ -9,7 +9,7 @@ from pathlib import Path
 from executors.jobs import logs
 from executors.process import shim_client
 from executors.results import classification, exit_status, outcome
-from executors.results.collect import LAST_LINES
+from executors.results.finished_jobs import LAST_LINES
 from executors.results.outcome import Failure, Success
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template

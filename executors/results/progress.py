@@ -11,7 +11,8 @@ import regex
 
 from executors.jobs import output_patterns
 from executors.jobs.output_lines import read_output_since
-from executors.results.collect import MAX_QUOTED_CHARS, match_files_to_output_rules
+from executors.results.collect import MAX_QUOTED_CHARS
+from executors.results.output_files import match_files_to_output_rules
 from executors.text import numbers
 from executors.types import Progress
 from statemachine.settings.templates import Template

@@ -37,6 +37,10 @@ class ResultFile(Struct, frozen=True):
 decode_result = lenient_json.create_lenient_decoder(ResultFile)
 
 
+class NoUsableResult(Exception):  # noqa: N818
+    """A job produced no usable result. The message gives the reason."""
+
+
 def is_inside_out_dir(path: str) -> bool:
     """Return whether an output's path stays inside out/."""
     pure = PurePosixPath(path)

@@ -22,7 +22,7 @@ from executors.machine import host
 from executors.process import boot_clock, job_cache, kill_evidence, shim_client
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
-from executors.results import collect, killed_shims
+from executors.results import collect, finished_jobs, killed_shims
 from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import Failure, Success
 from executors.results.progress import ProgressReader
@@ -198,8 +198,8 @@ class Trial:
 
     def _build_trial_report(self, cause: str, seconds: float, progress: Progress | None, stop_seconds: float) -> Report:
         path, template = self.folder.path, self._template
-        collect.kill_leftover_processes(path, host.boot_id())
-        verdict = collect.determine_job_outcome(
+        shim_client.kill_leftover_processes(path, host.boot_id())
+        verdict = finished_jobs.determine_job_outcome(
             self.folder,
             self._work,
             template,

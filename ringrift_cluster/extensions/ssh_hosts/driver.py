@@ -35,7 +35,7 @@ from executors.process import job_cache, kill_evidence, shim_files
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
-from executors.results.collect import NoUsableResult
+from executors.results.result_format import NoUsableResult
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.threads import run_in_thread_pool
 from ringrift_cluster.extensions.ssh_client.login import HostUnreachable, SshTarget

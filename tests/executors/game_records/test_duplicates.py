@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from executors.game_records.duplicates import MOVES, describe_duplicate_games_error, hash_games_in_file
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import NoUsableResult, collect_result
-from executors.results.result_format import decode_result
+from executors.results.collect import collect_result
+from executors.results.result_format import NoUsableResult, decode_result
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.state_machine import CONFIG, add_claimable_work, claim_work, complete_job, given
 

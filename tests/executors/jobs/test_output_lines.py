@@ -12,8 +12,9 @@ import pytest
 from executors.jobs import output_lines, output_patterns
 from executors.process import log_files
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import NoUsableResult, collect_result
+from executors.results.collect import collect_result
 from executors.results.progress import ProgressReader
+from executors.results.result_format import NoUsableResult
 from executors.tracking.recorder import LOSS_KEYWORDS, LossRecorder
 from executors.tracking.tensorboard import decode_points
 from statemachine.settings.templates import Template

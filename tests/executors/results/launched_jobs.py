@@ -14,7 +14,7 @@ import msgspec
 from executors.jobs.job_dir import JobDir
 from executors.process import boot_clock, shim_files
 from executors.process.shim_client import ExitRecord, ShimJobSpec
-from executors.results.collect import determine_job_outcome
+from executors.results.finished_jobs import determine_job_outcome
 from executors.results.outcome import Failure
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus

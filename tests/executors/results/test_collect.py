@@ -16,7 +16,8 @@ from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import collect_result, match_files_to_output_rules
+from executors.results.collect import collect_result
+from executors.results.output_files import match_files_to_output_rules
 from executors.results.progress import WINDOW_BYTES, ProgressReader
 from executors.types import Progress
 from statemachine.commands.jobs import StopJob

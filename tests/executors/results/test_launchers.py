@@ -17,7 +17,7 @@ import pytest
 from executors.jobs.error_summary import PEER_ERROR
 from executors.jobs.job_dir import JobDir
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import determine_job_outcome
+from executors.results.finished_jobs import determine_job_outcome
 from executors.results.outcome import Success
 from statemachine.settings.templates import Template
 from tests.executors.results.launched_jobs import TRAINER, Diagnosis, diagnose, run_under_shim, store_ended_job

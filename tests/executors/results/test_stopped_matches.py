@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from executors.jobs.job_dir import JobDir
 from executors.jobs.output_patterns import list_template_keywords
 from executors.process.job_output import JobOutput
-from executors.results.collect import determine_job_outcome
+from executors.results.finished_jobs import determine_job_outcome
 from executors.results.outcome import Failure, Success
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from executors.jobs import output_patterns
 from executors.process.shim_client import ExitRecord
-from executors.results import collect, summary
+from executors.results import collect, result_format, summary
 from executors.text import numbers, terminal
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
@@ -152,7 +152,7 @@ def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, li
         summary.get_strictly_validated_count_names(item, template),
     )
     if wrong:
-        with pytest.raises(collect.NoUsableResult, match=wrong) as raised:
+        with pytest.raises(result_format.NoUsableResult, match=wrong) as raised:
             collect.collect_result(*given)
         assert line in str(raised.value)
     else:

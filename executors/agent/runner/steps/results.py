@@ -19,7 +19,7 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.game_records import duplicates, importer
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
-from executors.results import collect as job_results
+from executors.results import finished_jobs, output_files
 from executors.results.commands import determine_command_outcome
 from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import Failure, Success
@@ -76,7 +76,7 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
     if work.command:
         stop_cause = runner.stop_requests.stop_cause
         return determine_command_outcome(runner.folder.path, work, template, stop_cause, notice=is_preempted)
-    verdict = job_results.determine_job_outcome(
+    verdict = finished_jobs.determine_job_outcome(
         runner.folder,
         work,
         template,
@@ -150,7 +150,7 @@ def _store_outputs(
     files = [(output, folder.find_output_path(output.path)) for output in success.outputs]
     state = folder.path / STATE_DIR
     # A stopped program may have left its state half written. The state of an SSH host arrives as an archive.
-    if has_state and not success.stopped and job_results.is_directory_output(state):
+    if has_state and not success.stopped and output_files.is_directory_output(state):
         files.append((ResultOutput("state", TRAINING_STATE), state))
     outputs = []
     for output, path in files:

@@ -16,7 +16,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import heuristic_weights
 from executors.process import control as process_control
 from executors.process import job_processes
-from executors.results import collect
+from executors.results import output_files
 from executors.types import Report
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import OutputRule, Template
@@ -478,8 +478,8 @@ def test_a_file_that_two_rules_fit_counts_and_is_published_once(tmp_path: Path) 
 
 
 def test_too_many_output_files_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collect, "MAX_OUTPUTS", 23)
-    monkeypatch.setattr(collect, "MAX_LISTED", 47)
+    monkeypatch.setattr(output_files, "MAX_OUTPUTS", 23)
+    monkeypatch.setattr(output_files, "MAX_LISTED", 47)
     code = "for n in range(60): open('out/%d.jsonl' % n, 'w').write('1\\n')"
     report, _ = habit(tmp_path, code, outputs=(GAMES,))
     assert (report.verdict, report.error_class) == ("failed", "no_output")

@@ -1,0 +1,202 @@
+"""Determines the outcome of a finished job from the exit record, the logs and the result in its directory."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+import msgspec
+
+from executors.jobs import error_summary, logs
+from executors.jobs.job_dir import JobDir
+from executors.process import shim_client
+from executors.process.shim_client import ExitRecord
+from executors.results import classification, exit_status, launchers, outcome, result_format, stopped_matches, summary
+from executors.results.collect import (
+    SUMMARY_SEARCH_TIMEOUT_S,
+    collect_result,
+    has_result_collection_rules,
+    merge_summary_values,
+)
+from executors.results.exit_status import TERMINATED
+from executors.results.outcome import Failure, Success
+from executors.results.output_files import add_files_to_result
+from executors.results.result_format import NoUsableResult, ResultFile
+from statemachine.schema.work import Work
+from statemachine.settings.templates import Template
+from statemachine.work.shared_memory import SHARED_MEMORY
+
+LAST_LINES = 20
+
+
+def determine_job_outcome(
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    stop_cause: str,
+    run_command: Callable[[], bytes],
+    *,
+    notice: bool = False,
+    timeout_ms: int = 0,
+    gang_rank: int | None = None,
+    is_result_optional: bool = False,
+) -> Success | Failure:
+    """Determine a finished job's outcome from its directory. Blocks.
+
+    `run_command` runs the template's result command. `timeout_ms` is the job's time limit, which an error may quote.
+    `gang_rank` is None unless the job is a member of a gang. With `is_result_optional`, a program that exits
+    successfully by itself need not write a result.json.
+    """
+    exit_record = shim_client.read_exit_record(folder.path)
+    if is_result_optional and exit_record is not None and exit_record.cause == "exited":
+        has_succeeded = exit_status.has_exited_successfully(exit_record, template)
+        if has_succeeded and folder.read_result_file() is None:
+            return outcome.build_success_without_result(exit_record.code)
+    verdict = _determine_outcome_of_process(
+        folder, work, template, exit_record, stop_cause, run_command, notice, timeout_ms
+    )
+    if isinstance(verdict, Success) or exit_record is None or stop_cause == "timeout":
+        return verdict
+    return (
+        _diagnose_failure_behind_launcher(folder, work, template, exit_record, stop_cause, notice, gang_rank) or verdict
+    )
+
+
+def _diagnose_failure_behind_launcher(
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    ended: ExitRecord,
+    stop_cause: str,
+    notice: bool,
+    gang_rank: int | None,
+) -> Failure | None:
+    """Return the failure that a failed job would have had without its launcher, or None if its own failure stands."""
+    was_stopped = exit_status.was_program_stopped(ended, stop_cause)
+    if (was_stopped and gang_rank is None) or template.exit_codes.get(ended.code, "verdict") != "verdict":
+        return None
+    stderr = logs.read_last_visible_lines(folder.path, "stderr", launchers.MAX_LINES, launchers.MAX_BYTES)
+    stdout = logs.read_last_visible_lines(folder.path, "stdout", launchers.MAX_LINES, launchers.MAX_BYTES)
+    program = launchers.find_program_exit(ended, template.argv, stderr, stdout, was_stopped=was_stopped)
+    if program is None or exit_status.has_exited_successfully(program.record, template):
+        return None
+    stdout_tail = _keep_last_lines(program.stdout)
+    last_output = error_summary.combine_stderr_and_stdout(_keep_last_lines(program.stderr), stdout_tail)
+    failure = classification.classify_failed_exit(program.record, template, last_output, stdout_tail, notice)
+    # The other members of a gang can report their connection errors before this launcher has exited, and the job is
+    # then stopped. A rank other than 0 succeeds without a result. Only a definite interruption overrides either.
+    if was_stopped or (gang_rank and exit_status.has_exited_successfully(ended, template)):
+        number = exit_status.get_terminating_signal(program.record)
+        was_killed = number == signal.SIGKILL or (number == signal.SIGTERM and not was_stopped)
+        was_interrupted = was_killed or failure.error_class in ("oom", SHARED_MEMORY)
+        return failure if was_interrupted and program.is_certain else None
+    return failure
+
+
+def _keep_last_lines(output: str) -> str:
+    return "\n".join(output[-logs.MAX_LAST_BYTES :].splitlines()[-LAST_LINES:])
+
+
+def _determine_outcome_of_process(
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    exit_record: ExitRecord | None,
+    stop_cause: str,
+    run_command: Callable[[], bytes],
+    notice: bool,
+    timeout_ms: int,
+) -> Success | Failure:
+    """Determine a job's outcome from the exit status of the process that the shim started."""
+    is_match = stopped_matches.is_match(work.spec)
+    if is_match and exit_record is not None:
+        if exit_record.cause == "exited" and exit_status.has_exited_successfully(exit_record, template):
+            stop_cause = ""  # The program finished before the stop request reached it.
+        elif (
+            exit_status.was_program_stopped(exit_record, stop_cause)
+            or exit_status.get_exit_code(exit_record) == TERMINATED
+        ):
+            return _determine_stopped_match_outcome(folder, work, template, exit_record, stop_cause, notice, timeout_ms)
+    verdict = _determine_outcome_from_all_output(folder, work, template, exit_record, stop_cause, run_command, notice)
+    if isinstance(verdict, Failure) or not verdict.stopped:
+        return verdict
+    if stopped_matches.belongs_to_search(work):
+        return Failure("stopped", "the job stopped early, and a search uses only complete results", verdict.exit_code)
+    if is_match and not stopped_matches.has_only_whole_groups(verdict, work.spec, template):
+        return Failure("stopped", "the match stopped early without reporting whole groups of games", verdict.exit_code)
+    return verdict
+
+
+def _determine_stopped_match_outcome(
+    folder: JobDir, work: Work, template: Template, ended: ExitRecord, stop_cause: str, notice: bool, timeout_ms: int
+) -> Success | Failure:
+    """Return the last sound result of a match that a signal stopped, or a failure if there is none."""
+    if not stopped_matches.belongs_to_search(work):
+        for result in _iter_results_of_stopped_match(folder, template, ended):
+            verdict = classification.classify_job_outcome(ended, result, work, template, "asked")
+            if isinstance(verdict, Success) and stopped_matches.has_only_whole_groups(verdict, work.spec, template):
+                return _add_stop_cause_metric(verdict, stop_cause)
+    if ended.after_stop is None and not exit_status.was_program_stopped(ended, stop_cause):
+        last_output = logs.read_last_output_lines(folder.path, LAST_LINES)  # The program may have signaled itself.
+    else:
+        last_output = stopped_matches.read_last_lines_before_stop(folder.path, ended)
+    if stop_cause == "timeout":
+        return stopped_matches.build_time_limit_failure(work, timeout_ms, last_output, exit_status.get_exit_code(ended))
+    return classification.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
+
+
+def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: ExitRecord) -> Iterator[bytes]:
+    """Yield each result that the stop signal cannot have affected, newest first, in the format of result.json."""
+    result = folder.read_result_file()
+    if result is not None and stopped_matches.is_result_file_unaffected_by_stop(result, ended):
+        yield result
+    outputs = None
+    for values in stopped_matches.iter_summaries_before_stop(folder.path, template, ended, SUMMARY_SEARCH_TIMEOUT_S):
+        if outputs is None:
+            try:
+                outputs = add_files_to_result(folder.path, template.outputs, ResultFile(), completed=False).outputs
+            except (NoUsableResult, OSError):
+                return
+        # The counts of the files are ignored, because the files may contain later games than the summary line.
+        yield msgspec.json.encode(merge_summary_values(ResultFile(outputs=outputs, stopped=True), values))
+
+
+def _add_stop_cause_metric(success: Success, stop_cause: str) -> Success:
+    """Record that the time limit stopped a job. The cluster knows the reason only for a stop that it requested."""
+    if stop_cause != "timeout" or not success.stopped or len(success.metrics) >= result_format.MAX_METRICS:
+        return success
+    return replace(success, metrics={**success.metrics, "stopped_by": "time limit"})
+
+
+def _determine_outcome_from_all_output(
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    exit_record: ExitRecord | None,
+    stop_cause: str,
+    run_command: Callable[[], bytes],
+    notice: bool,
+) -> Success | Failure:
+    if (
+        exit_record is None
+        and not stop_cause
+        and (trace := logs.read_last_visible_lines(folder.path, "shim", LAST_LINES).strip())
+    ):
+        # The shim can fail on a full disk, for example.
+        return Failure(
+            "infrastructure", error_summary.summarize_process_failure("the job's shim process failed", trace)
+        )
+    result, no_result_error = folder.read_result_file(), classification.NO_RESULT
+    if result is None and exit_record is not None and has_result_collection_rules(template):
+        try:
+            required_counts = summary.get_strictly_validated_count_names(work.spec, template)
+            result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
+        except NoUsableResult as error:
+            no_result_error = str(error)
+    last_output = logs.read_last_output_lines(folder.path, LAST_LINES)
+    stdout_tail = logs.read_last_visible_lines(folder.path, "stdout", LAST_LINES)
+    no_result_error = error_summary.summarize_process_failure(no_result_error, last_output)
+    return classification.classify_job_outcome(
+        exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
+    )
