@@ -27,7 +27,7 @@ from enum import StrEnum
 
 from executors.agent.resources import NodeResources
 from executors.agent.runtime_state import AgentRuntimeState
-from executors.agent.shorter_retries import shorten_retry_after_timeout
+from executors.results.stopped_matches import shorten_retry_after_timeout
 from statemachine import queries
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual, Desired, Job

@@ -35,7 +35,7 @@ from msgspec import structs
 from executors.jobs import output_patterns
 from executors.jobs.error_summary import summarize_process_failure
 from executors.process.shim_client import ExitRecord
-from executors.results import machine_errors
+from executors.results import output_errors
 from executors.results.exit_status import (
     CRASH_SIGNALS,
     TERMINATED,
@@ -153,7 +153,7 @@ def _classify_failure(ended: ExitRecord, template: Template, last_output: str, n
     else:
         cause = find_cause(last_output)
     if cause.error_class == SHARED_MEMORY:
-        description = machine_errors.SHARED_MEMORY_SUMMARY
+        description = output_errors.SHARED_MEMORY_SUMMARY
     elif was_killed:
         # A shell turns the signal into an exit code, which must not change the description.
         description = describe_exit(structs.replace(ended, signal=signal_number))

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from executors.jobs import error_summary
 from executors.process.shim_client import ExitRecord
-from executors.results import machine_errors, torchrun, tracebacks
+from executors.results import output_errors, torchrun, tracebacks
 from executors.results.exit_status import CRASH_SIGNALS, get_terminating_signal
 from executors.results.torchrun import ReportedExit
 
@@ -217,7 +217,7 @@ def _ends_with_own_error(lines: list[str], line_count: int) -> bool:
 
 
 def _ends_with_shared_memory_error(lines: list[str]) -> bool:
-    return machine_errors.reports_exhausted_shared_memory(tracebacks.find_final_exception(lines, CLEANUP_LINES))
+    return output_errors.reports_exhausted_shared_memory(tracebacks.find_final_exception(lines, CLEANUP_LINES))
 
 
 def _has_unrelated_error(lines: list[str]) -> bool:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+from dataclasses import replace
 from typing import NamedTuple
 
 from executors.jobs.error_summary import PEER_ERROR
 from executors.machine.gpu.errors import INCOMPATIBLE_GPU
-from executors.results import machine_errors
+from executors.results.outcome import MAX_ERROR_CHARS, Failure
+from statemachine.types import Needs
 from statemachine.work.shared_memory import SHARED_MEMORY
 
 #: Advice for out-of-memory failures. It follows the program's output, because lists show only the start of an error.
@@ -57,6 +60,40 @@ _CUDA = re.compile(
     r"|no CUDA-capable device"
 )
 
+#: The messages of PyTorch, its DataLoader, NCCL and Python. Recent versions of NCCL append the reason after a comma.
+_SHARED_MEMORY_ERROR = re.compile(
+    r"(?:</torch_\w+>|/dev/shm\b|shared memory)[^\n]{0,200}No space left on device|No space left on device: ./dev/shm/"
+    r"|unable to (?:write to|resize) file </torch_\w+>"
+    r"|DataLoader worker \(pid \d+\) is killed by signal: Bus error|Unexpected bus error encountered in worker"
+    r"|failed to extend /dev/shm/nccl|NCCL WARN Call to posix_fallocate failed : No space left on device"
+    r"|Error while creating shared memory segment \S{0,80}nccl\S{0,80} \(size \d+\)(?!, error)"
+)
+SHARED_MEMORY_SUMMARY = "the program ran out of shared memory (/dev/shm)"
+SHARED_MEMORY_ADVICE = (
+    "Give the node more shared memory: `--shm-size` for Docker, `shm_size` for Compose, or an emptyDir with "
+    "`medium: Memory` at /dev/shm for Kubernetes. Alternatively, use smaller batches or fewer DataLoader workers."
+)
+
+#: Another process holds a GPU whose compute mode is exclusive, or the mode is prohibited. The GPU is not faulty.
+BUSY_GPU_ERROR = re.compile(
+    r"CUDA-capable devices?(?:\(s\))? (?:is/are|are|is) busy or unavailable|cudaErrorDevicesUnavailable"
+    r"|CUDA_ERROR_DEVICE_UNAVAILABLE|exclusive-thread device already in use|cudaErrorDeviceAlreadyInUse"
+)
+BUSY_GPU_ADVICE = (
+    "The GPU accepts no further process. `nvidia-smi` shows its compute mode and the process that holds it; end that "
+    "process, or allow sharing with `nvidia-smi --compute-mode=DEFAULT`."
+)
+
+STORAGE_ERROR = re.compile(r"No space left on device|Input/output error|Stale file handle|Disk quota exceeded")
+
+_NO_VISIBLE_GPU = re.compile(
+    # PyTorch
+    r"Error: (?:No CUDA GPUs are available|Found no NVIDIA driver|Torch not compiled with CUDA enabled)"
+    r"|Attempting to deserialize object on a CUDA device|ProcessGroupNCCL is only supported with GPUs"
+    # CUDA itself, and the built-in programs
+    r"|no CUDA-capable device is detected|cudaErrorNoDevice|CUDA_ERROR_NO_DEVICE|There is no CUDA device"
+)
+
 
 class Cause(NamedTuple):
     error_class: str
@@ -66,29 +103,49 @@ class Cause(NamedTuple):
 
 def may_be_gpu_fault(error_class: str, error: str) -> bool:
     """Return whether the GPU may have caused a failure. On a faulty GPU, correct code can raise CUDA usage errors."""
-    if not _DEVICE.search(error) and (machine_errors.BUSY_GPU_ERROR.search(error) or PEER_ERROR.search(error)):
+    if not _DEVICE.search(error) and (BUSY_GPU_ERROR.search(error) or PEER_ERROR.search(error)):
         return False
     return error_class == "cuda" or (error_class == "user" and _MISUSE.search(error) is not None)
 
 
+def reports_exhausted_shared_memory(output: str) -> bool:
+    """Return whether a program has run out of shared memory. After a mere warning, the program has continued."""
+    return any(_SHARED_MEMORY_ERROR.search(line) and "warning" not in line.lower() for line in output.splitlines())
+
+
 def find_cause(last_output: str) -> Cause:
     """Return why a program failed on its own, based on its last lines of output."""
-    if machine_errors.reports_exhausted_shared_memory(last_output):
-        return Cause(SHARED_MEMORY, machine_errors.SHARED_MEMORY_ADVICE)
+    if reports_exhausted_shared_memory(last_output):
+        return Cause(SHARED_MEMORY, SHARED_MEMORY_ADVICE)
     if _OOM.search(last_output):
         return Cause("oom", OUT_OF_MEMORY_ADVICE)
     if _DEVICE.search(last_output):
         return Cause("cuda")
-    if machine_errors.BUSY_GPU_ERROR.search(last_output):
-        return Cause("infrastructure", machine_errors.BUSY_GPU_ADVICE, recurring_class="cuda")
+    if BUSY_GPU_ERROR.search(last_output):
+        return Cause("infrastructure", BUSY_GPU_ADVICE, recurring_class="cuda")
     if INCOMPATIBLE_GPU.search(last_output):
         return Cause("cuda")
     if _MISUSE.search(last_output):
         return Cause("user")
     if _CUDA.search(last_output):
         return Cause("cuda")
-    if machine_errors.STORAGE_ERROR.search(last_output):
+    if STORAGE_ERROR.search(last_output):
         return Cause("infrastructure", recurring_class="storage")
     if _PACKAGE_CONFLICT.search(last_output):
         return Cause("user", PACKAGE_CONFLICT_ADVICE)
     return Cause("user")
+
+
+def explain_missing_gpu(failure: Failure, needs: Needs, gpus: Collection[str]) -> Failure:
+    """Return the failure, with a last line of advice if the program looked for a GPU and `gpus` is empty."""
+    if gpus or not _NO_VISIBLE_GPU.search(failure.error):
+        return failure
+    if needs.gpus:
+        advice = "the program needs a GPU, but ran without one"
+    else:
+        advice = (
+            "the program was given no GPU, because its requirements include none; add `needs = { gpus = 1 }` to its "
+            "stage in ringrift.toml and run `ringrift-node projects add DIR --gpus`, or set `needs.gpus` in its "
+            "template"
+        )
+    return replace(failure, error=f"{failure.error[: MAX_ERROR_CHARS - len(advice) - 1]}\n{advice}")

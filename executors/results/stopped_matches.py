@@ -1,4 +1,4 @@
-"""Decides which results of a stopped match are sound, and explains a match that reached its time limit without any.
+"""The rules for a stopped match: which results are sound, and the error and the retry if a time limit leaves none.
 
 A match is stopped by its time limit, a preemption, a drain or the shutdown of its node. Its games count only if they:
 
@@ -14,9 +14,11 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from math import isqrt
 from pathlib import Path
 
 import regex
+from msgspec.structs import replace
 
 from executors.jobs import error_summary, logs, output_patterns
 from executors.jobs.output_lines import read_output_since
@@ -30,6 +32,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.errors import UNDECODABLE
 from statemachine.origins import has_purpose
+from statemachine.queries import Assignment
 from statemachine.schema.work import Work
 from statemachine.settings import game_configs
 from statemachine.settings.templates import Template
@@ -164,3 +167,31 @@ def build_time_limit_failure(work: Work, timeout_ms: int, last_output: str, exit
             advice = "or choose a shorter time control"
     error = f"{problem} within the time limit of {timeout_ms / 1000:g} s; raise {setting}, {advice}"
     return Failure("timeout", error_summary.summarize_process_failure(error, last_output), exit_code)
+
+
+def shorten_retry_after_timeout(assignment: Assignment) -> Assignment:
+    """Return the assignment with fewer groups if the previous job of its evaluation timed out.
+
+    Such a job gives the cluster no measurement from which to size later jobs, and a retry of the same size would fail
+    in the same way. The cluster queues the games that a shortened job leaves unplayed as new work items.
+
+    Each failure reduces the number to its square root. The last attempt plays a single group, so an item fails
+    permanently only if no size fits.
+    """
+    work, spec = assignment.work, assignment.work.spec
+    if work.error_class != "timeout" or spec.work_type != "evaluation" or belongs_to_search(work):
+        return assignment
+    requested_groups = spec.params.get("groups", "")
+    if not requested_groups.isdecimal() or not int(requested_groups):
+        return assignment
+    group_games = count_games_per_group(spec)
+    requested_games = str(int(requested_groups) * group_games)
+    if spec.params.get("games", requested_games) != requested_games:
+        return assignment  # The stage sets its own number of games.
+    groups = int(requested_groups)
+    for _ in work.failed_on:
+        groups = isqrt(groups)
+    if len(work.failed_on) + 1 >= spec.max_attempts:
+        groups = 1
+    params = {**spec.params, "groups": str(groups), "games": str(groups * group_games)}
+    return replace(assignment, work=replace(work, spec=replace(spec, params=params)))

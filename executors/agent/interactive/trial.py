@@ -23,8 +23,8 @@ from executors.process import boot_clock, job_cache, kill_evidence, shim_client
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
 from executors.results import collect, finished_jobs, killed_shims
-from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import Failure, Success
+from executors.results.output_errors import explain_missing_gpu
 from executors.results.progress import ProgressReader
 from executors.results.result_format import is_inside_out_dir
 from executors.storage import directory_archive

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from executors.results import machine_errors
+from executors.results import output_errors
 from executors.results.classification import classify_job_outcome
 from executors.results.outcome import Failure
 from executors.results.output_errors import may_be_gpu_fault
@@ -38,7 +38,7 @@ def classify(output: str) -> Failure:
 def test_exhausted_shared_memory(output: str) -> None:
     failure = classify(output)
     assert failure.error_class == "shared_memory"
-    assert failure.error.endswith(machine_errors.SHARED_MEMORY_ADVICE)
+    assert failure.error.endswith(output_errors.SHARED_MEMORY_ADVICE)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
 from executors.process.shim_client import ExitRecord
-from executors.results.commands import EXIT_NOT_FOUND
+from executors.results.finished_jobs import EXIT_NOT_FOUND
 from statemachine.commands.jobs import ReportJob
 from statemachine.errors import Done
 from statemachine.schema.jobs import Actual, Desired

@@ -20,9 +20,9 @@ from executors.game_records import duplicates, importer
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
 from executors.results import finished_jobs, output_files
-from executors.results.commands import determine_command_outcome
-from executors.results.missing_gpu import explain_missing_gpu
+from executors.results.finished_jobs import determine_command_outcome
 from executors.results.outcome import Failure, Success
+from executors.results.output_errors import explain_missing_gpu
 from executors.results.result_format import MAX_METRICS, ResultOutput
 from executors.storage import directory_archive
 from executors.storage.store import BlobStore

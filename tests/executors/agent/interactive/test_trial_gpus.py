@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from executors.agent.interactive.trial_gpus import choose_trial_gpus, choose_trial_gpus_of_node, scan_local_gpus
-from executors.results.missing_gpu import explain_missing_gpu
 from executors.results.outcome import MAX_ERROR_CHARS, Failure
+from executors.results.output_errors import explain_missing_gpu
 from statemachine.commands.peers import DrainGpu
 from statemachine.types import Gpu, Needs
 from tests.support.gpu_cards import RTX_4090, build_nvml_script, format_card_uuid
