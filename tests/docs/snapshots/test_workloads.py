@@ -25,7 +25,8 @@ from executors.workloads.contract import WorkloadError
 from executors.workloads.nn import modelfile
 from statemachine.settings.templates import Template
 from tests.executors.machine.test_owner_hours import INVALID_HOURS, at
-from tests.executors.results.test_outcome import FAILURES, PLAIN, STRICT, code, work
+from tests.executors.results.outcomes import PLAIN, code, work
+from tests.executors.results.test_classification import FAILURES, STRICT
 from tests.executors.text.test_files import INVALID_JSON, INVALID_TOML
 
 

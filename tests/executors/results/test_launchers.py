@@ -21,7 +21,7 @@ from executors.results.finished_jobs import determine_job_outcome
 from executors.results.outcome import Success
 from statemachine.settings.templates import Template
 from tests.executors.results.launched_jobs import TRAINER, Diagnosis, diagnose, run_under_shim, store_ended_job
-from tests.executors.results.test_outcome import work
+from tests.executors.results.outcomes import work
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "train.py", line 1, in <module>\n'
 KEY_ERROR = f"{TRACEBACK}KeyError: 'hex9'\n"

@@ -9,14 +9,17 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from executors.agent.reconcile import build_agent_cluster_view
 from executors.jobs.job_dir import JobDir
 from executors.jobs.output_patterns import list_template_keywords
 from executors.process.job_output import JobOutput
 from executors.results.finished_jobs import determine_job_outcome
 from executors.results.outcome import Failure, Success
+from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.templates import OutputRule, Template
+from tests.support.state_machine import add_work, assign_work, define_game_config, given, join_node
 
 SCORE = r"(?P<wins>\d+)-(?P<draws>\d+)-(?P<losses>\d+)"
 PAIRS = Template(("p", "{groups}"), summary=SCORE + r" pairs (?P<pentanomial>[\d ]+) crashes (?P<crashes_b>\d+)")
@@ -186,3 +189,26 @@ def test_seat_calibration_gets_no_games_from_an_incomplete_seat_rotation(tmp_pat
     verdict = stop_match(tmp_path, {"stdout.log": "4-0-0\n"}, spec=spec, template=GROUPS, stop=("asked", "stop"))
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "stopped"
+
+
+@pytest.mark.parametrize(
+    ("name", "error_class", "games", "sizes"),
+    [
+        ("e", "timeout", "200", [("100", "200"), ("10", "20"), ("1", "2")]),
+        ("e", "timeout", "600", [("100", "600"), ("10", "60"), ("1", "6")]),
+        ("e", "user", "200", [("100", "200")] * 3),
+        ("e", "timeout", "30", [("100", "30")] * 3),
+        ("search/s/1/0", "timeout", "200", [("100", "200")] * 3),
+    ],
+    ids=["timeout", "three players", "crash", "fixed games", "search"],
+)
+def test_the_size_of_each_attempt(name: str, error_class: str, games: str, sizes: list[tuple[str, str]]) -> None:
+    item = add_work(name, "evaluation", config="game", params={"groups": "100", "games": games})
+    cluster = given(join_node("a"), define_game_config(), item)
+    for size in sizes:
+        cluster.apply_steps(assign_work(name, "a"))
+        (assignment,) = build_agent_cluster_view(cluster.state, "a").assignments
+        job, params = assignment.job, assignment.work.spec.params
+        assert (params["groups"], params["games"]) == size
+        cluster.apply_steps(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, error_class, "no"))
+        cluster.advance_time(120_000, beating=("a",))

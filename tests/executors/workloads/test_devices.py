@@ -18,7 +18,7 @@ from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
 from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
-from tests.executors.results.test_outcome import PLAIN, code, work
+from tests.executors.results.outcomes import PLAIN, code, work
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 

@@ -12,7 +12,7 @@ import torch
 from executors.results.classification import classify_job_outcome
 from executors.results.outcome import Failure
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED
-from tests.executors.results.test_outcome import PLAIN, code, work
+from tests.executors.results.outcomes import PLAIN, code, work
 from tests.executors.workloads import programs
 from tests.executors.workloads.cuda.comparison import Inputs, create_inputs, read_weights
 from tests.executors.workloads.cuda.torchrun import start_training

@@ -11,7 +11,7 @@ from executors.results.classification import classify_job_outcome
 from executors.results.outcome import Failure
 from executors.workloads.contract import EXIT_OK
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
-from tests.executors.results.test_outcome import PLAIN, code, work
+from tests.executors.results.outcomes import PLAIN, code, work
 from tests.executors.workloads import programs
 from tests.executors.workloads.cuda import calls
 from tests.executors.workloads.cuda.comparison import Comparison, Inputs, create_inputs
