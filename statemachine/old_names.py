@@ -71,6 +71,7 @@ CURRENT_MODULES: dict[str, tuple[str, ...]] = {
     "statemachine.schema": tuple(
         f"statemachine.schema.{noun}" for noun in ("gauntlets", "jobs", "matches", "models", "peers", "work")
     ),
+    "statemachine.settings.cluster": ("statemachine.settings.machines",),
     "statemachine.values": ("statemachine.types",),
     _BODIES: (),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statemachine.indexes.groups import add_or_remove_sorted_entry
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
-from statemachine.settings.cluster import RENTED_NAME_PREFIX
+from statemachine.settings.machines import RENTED_NAME_PREFIX
 
 #: A job that runs for this long shows that its machine works, even if the job fails later.
 MIN_USEFUL_RUN_MS = 600_000

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings import Rental, Rented
-from statemachine.settings.cluster import RENTED_NAME_PREFIX
+from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.state import State
 
 HOUR_MS = 3_600_000

@@ -6,7 +6,8 @@ import re
 from collections import Counter
 from collections.abc import Collection
 
-from statemachine.settings.cluster import RENTED_NAME_PREFIX, MachineTypeRecord, Rentals
+from statemachine.settings.autoscaling import MachineTypeRecord, Rentals
+from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.state import State
 
 #: Maximum number of machines of one type that may be starting or have failed before the first one proves that it works.

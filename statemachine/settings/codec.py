@@ -18,20 +18,10 @@ from statemachine.feature_levels import (
     PRICE_HISTORY,
     RENTAL_RECORDS,
 )
-from statemachine.settings.cluster import (
-    Artifacts,
-    Autoscaling,
-    Billing,
-    Controller,
-    Host,
-    Limits,
-    Machine,
-    Rentals,
-    Retention,
-    Schedule,
-    Timing,
-)
+from statemachine.settings.autoscaling import Autoscaling, Rentals
+from statemachine.settings.cluster import Artifacts, Billing, Controller, Limits, Retention, Schedule, Timing
 from statemachine.settings.game_configs import GameConfig, Gate
+from statemachine.settings.machines import Host, Machine
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Restart, Template
 from statemachine.versioned_structs import convert_to_lowest_feature_level, minimum_feature_level, struct_type_at_level

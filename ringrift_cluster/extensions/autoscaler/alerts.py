@@ -21,7 +21,7 @@ from statemachine.nodes.rentals import (
     untracked_machines,
 )
 from statemachine.query_results import Alarm
-from statemachine.settings.cluster import MachineSize, MachineTypeRecord, Rental, Rentals
+from statemachine.settings.autoscaling import MachineSize, MachineTypeRecord, Rental, Rentals
 from statemachine.state import State
 
 #: Time after which a terminating machine without jobs should be gone. An alert is raised if it still exists.

@@ -28,7 +28,7 @@ from ringrift_cluster.extensions.autoscaler.trials import (
 from statemachine.nodes.rental_use import iter_jobs_proving_node_works
 from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, programs_failing_on_machine_type, reset_machine_type_record
 from statemachine.schema.peers import PeerStatus
-from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
+from statemachine.settings.autoscaling import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.state import State
 
 #: Time after which a machine's failure is forgotten, because its cause may have been an outage.

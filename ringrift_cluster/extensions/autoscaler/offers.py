@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ringrift_cluster.scheduler.shortfalls import describe_shortfall, sort_shortfalls_by_closeness
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Limits
-from statemachine.settings.cluster import MachineSize
+from statemachine.settings.autoscaling import MachineSize
 from statemachine.types import Gpu, Needs, PeerFacts
 from statemachine.work.eligibility import find_placement_obstacle
 

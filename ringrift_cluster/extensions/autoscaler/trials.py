@@ -34,7 +34,7 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
-from statemachine.settings.cluster import MachineSize
+from statemachine.settings.autoscaling import MachineSize
 from statemachine.state import State
 from statemachine.types import NotReadyCode
 from statemachine.work.eligibility import find_placement_obstacle

@@ -12,7 +12,7 @@ from statemachine.feature_levels import INPUT_WAITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import input_waits
 from statemachine.schema.jobs import Desired
 from statemachine.settings import Timing
-from statemachine.settings.cluster import Host
+from statemachine.settings.machines import Host
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Input

@@ -11,7 +11,7 @@ from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
-from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
+from statemachine.settings.autoscaling import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import VoterInfo
 from tests.statemachine.invariants import check_indexes
 from tests.support.extensions import collect_all_alerts

@@ -29,7 +29,7 @@ from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import MACHINE_DETAILS, RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rental, Rentals
-from statemachine.settings.cluster import MachineReport, MachineSize, MachineTypeRecord
+from statemachine.settings.autoscaling import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
