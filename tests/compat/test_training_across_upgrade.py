@@ -19,7 +19,7 @@ from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.types import PeerFacts
 from tests.compat.upgrade import unpack
 from tests.ringrift_cluster.controllers.training.test_stages import Pipeline
-from tests.support.histories import replay_log
+from tests.support.log_digests import replay_log
 
 pytestmark = pytest.mark.long("test-upgrade")
 

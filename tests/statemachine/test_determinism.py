@@ -22,14 +22,15 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
-from tests.support import histories, pipelines
-from tests.support.histories import compute_digests, generate_history, load_log, replay_log
+from tests.support import histories, log_digests, pipelines
+from tests.support.histories import generate_history
+from tests.support.log_digests import compute_digests, load_log, replay_log
 from tests.support.shapes import build_shapes, read_recorded_shapes
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "compat" / "golden").glob("feature-level-*"))
 ENTRIES = 1_000
-#: Histories are added until all goals are reached. If this many are not enough, improve the generator in `histories`.
+#: Histories are added until all goals are reached. If this many are not enough, improve `command_generators`.
 MAX_HISTORIES = 12
 #: Every command, table and status that the histories must reach.
 WRAPPERS = (AttributedCommand, IdempotentCommand, SignedCommand)
@@ -93,7 +94,9 @@ def runs() -> list[Run]:
 
 @pytest.mark.many_cases
 def test_the_logs_of_these_tests_reach_every_command_table_and_status(runs):
-    assert not unreached(runs), "add a maker for these to tests/support/histories.py, at the newest feature level"
+    assert not unreached(runs), (
+        "add a maker for these to tests/support/command_generators.py, at the newest feature level"
+    )
 
 
 @pytest.mark.system
@@ -104,7 +107,7 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
         file.write_bytes(msgspec.msgpack.encode(run.log))
     for hash_seed, snapshot_at in (("1", 0), ("4294967295", ENTRIES // 2)):
         output = subprocess.check_output(
-            [sys.executable, "-m", "tests.support.histories", "replay", str(snapshot_at), *files],
+            [sys.executable, "-m", "tests.support.log_digests", "replay", str(snapshot_at), *files],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             cwd=ROOT,
         )
@@ -147,7 +150,7 @@ def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
     ],
 )
 def test_a_golden_log_is_written_at_its_level_and_replays(level, tmp_path):
-    histories.write_golden(level, tmp_path / "log")
+    log_digests.write_golden(level, tmp_path / "log")
     replayed = replay_log(load_log(tmp_path / "log" / "log.msgpack"))
     assert replayed.state.cluster.feature_level == level
     assert compute_digests(replayed) == json.loads((tmp_path / "log" / "digests.json").read_text())
