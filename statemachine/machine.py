@@ -37,7 +37,8 @@ import statemachine.models.reproductions
 import statemachine.upgrades
 import statemachine.work.assignment
 import statemachine.work.config_controls
-import statemachine.work.gang_placement  # noqa: F401
+import statemachine.work.gang_placement
+import statemachine.work.manual_retries  # noqa: F401
 from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens

@@ -18,7 +18,7 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.work import checkpoints, gang_members
 from statemachine.work.availability import is_artifact_unavailable
-from statemachine.work.obsolete_items import explain_why_item_is_obsolete
+from statemachine.work.manual_retries import explain_why_item_is_obsolete
 from statemachine.work.optional_results import is_result_optional
 from statemachine.work.pinned_templates import get_source_template_name
 from statemachine.work.project_versions import find_project_version_of_job

@@ -5,8 +5,13 @@ Tombstones exist only from feature level 5 on, so these guards have no effect at
 
 from __future__ import annotations
 
+from msgspec import UnsetType
+
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.origins import RowOrigin
+from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
+from statemachine.origins import get_origin_of_new_item, is_controller_origin
 from statemachine.schema.deletions import Tombstone
 from statemachine.state import State
 
@@ -50,6 +55,25 @@ def refuse_setting_of_deleted_resource(state: State, cmd: ChangeSetting) -> None
     refuse_config_being_purged(state, cmd.name.removeprefix("config/"))
     if cmd.by == SEED_AUTHOR:
         raise Refused(Code.CONFLICT, f"{cmd.name} has been deleted; seed with --include-deleted to create it again")
+
+
+def refuse_item_of_deleted_config(state: State, spec: AddWork, origin: RowOrigin | UnsetType) -> None:
+    """Refuse an item that a controller chose before its config was deleted. A user's item may use the name again."""
+    if is_config_deleted(state, spec.config):
+        refuse_config_being_purged(state, spec.config)
+        if is_controller_origin(get_origin_of_new_item(spec, origin)) and spec.gauntlet not in state.plans:
+            raise build_deleted_config_error(spec.config)
+
+
+def refuse_retry_of_deleted_resource(state: State, spec: AddWork) -> None:
+    """Refuse to retry an item that is about to be purged, or whose template or project has been deleted."""
+    refuse_config_being_purged(state, spec.config)
+    template = state.template(spec.template)
+    setting = f"template/{spec.template}" if template is None else f"project/{template.project}"
+    if setting in state.tombstones and setting not in state.settings:
+        raise Refused(
+            Code.CONFLICT, f"cannot retry work item {spec.work!r}: {setting} has been deleted; create it again first"
+        )
 
 
 def refuse_file_of_deleted_config(state: State, config: str) -> None:

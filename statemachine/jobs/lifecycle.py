@@ -34,7 +34,7 @@ from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import JobProgress
 from statemachine.work import checkpoints, failures
-from statemachine.work.obsolete_items import missing_input_error
+from statemachine.work.eligibility import missing_input_error
 from statemachine.work.project_versions import describe_build_job_waits_for
 from statemachine.work.queue import pass_outputs_to_dependents
 

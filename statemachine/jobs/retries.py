@@ -13,8 +13,8 @@ from statemachine.jobs import checkpoint_fallback
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.txn import Txn
+from statemachine.work.eligibility import missing_input_error
 from statemachine.work.gang_members import find_member_that_failed_gang
-from statemachine.work.obsolete_items import missing_input_error
 from statemachine.work.queue import cancel_dependents
 from statemachine.work.shared_memory import SHARED_MEMORY, can_remaining_nodes_run_item
 

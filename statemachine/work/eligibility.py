@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from msgspec import Struct
 
+from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -18,6 +19,7 @@ from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs
 from statemachine.work.gpu_job_cores import describe_core_shortage
+from statemachine.work.window import all_item_inputs
 
 #: Work types of which only one item per config may run at a time.
 EXCLUSIVE_TYPES = frozenset({"training", "initial"})
@@ -76,6 +78,19 @@ def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool])
         text = f"artifact {unavailable[:12]} in its training window is not available on any live node"
         return Obstacle("input_unserved", f"{text}; restore a node that has the file, or cancel the item")
     return None
+
+
+def missing_input_error(state: State, item: Work) -> str:
+    """Describe the first input of an item that is not a registered artifact, or return "" if there is none.
+
+    An item without a template is exempt, because the external worker that claims it may have its own copy of the file.
+    """
+    if not state.cluster.supports(OBSOLETE_ITEM_CHECKS) or not item.spec.template:
+        return ""
+    for file in all_item_inputs(state.artifacts, item):
+        if file.digest not in state.artifacts:
+            return f"its input {file.name!r} (artifact {file.digest}) has been deleted or was never uploaded"
+    return ""
 
 
 def find_node_obstacle(

@@ -4,7 +4,7 @@ pending -> claimed -> running -> completed
 pending -> cancelled | expired
 claimed, running -> pending              the job failed and attempts remain (see `retries`)
 claimed, running -> failed               no attempts remain (see `retries`)
-failed, cancelled, expired -> pending    an operator retried the item
+failed, cancelled, expired -> pending    an operator retried the item (see `manual_retries`)
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine import stored_texts
-from statemachine.cluster.stage_needs import update_needs_of_retried_item
+from statemachine.cluster import tombstones
 from statemachine.commands.origins import Purpose, RowOrigin
-from statemachine.commands.work import AddWork, AddWork2, AddWork3, AddWork4, CancelWork, CancelWork2, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, AddWork4, CancelWork, CancelWork2
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import CLEARED_FAILURES, MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENCIES
 from statemachine.origins import was_created_by_request
@@ -35,7 +35,7 @@ from statemachine.schema.work import (
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Input, Take, is_valid_id
-from statemachine.work import chains, checkpoints, deleted_resources, gang_members, obsolete_items
+from statemachine.work import chains, checkpoints, gang_members
 from statemachine.work import window as work_window
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -75,7 +75,7 @@ def add_work_item(
         )
     state = txn.state
     if state.tombstones:
-        deleted_resources.refuse_item_of_deleted_config(state, cmd, origin)
+        tombstones.refuse_item_of_deleted_config(state, cmd, origin)
     group = state.index.group(cmd.work_type, cmd.config)
     if group is not None and group.counts[_PENDING] >= state.limits.pending_per_class:
         raise Refused(
@@ -288,13 +288,13 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     refuse_illegal_status_change(item, WorkStatus.CANCELLED)
     reason = cmd.reason or "cancelled"
     if live:
-        for job in _list_live_jobs_of_item(txn, item):
+        for job in list_live_jobs_of_item(txn, item):
             txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
     cancel_dependents(txn, _mark_cancelled(txn, replace(cmd, reason=reason)))
     return WorkStatus.CANCELLED
 
 
-def _list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
+def list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
     """Return an item's live job, or the live members of its gang."""
     job = txn.jobs.get(item.job)
     jobs = gang_members.list_gang_members(txn.jobs.rows, job) if job is not None else []
@@ -308,58 +308,6 @@ def _mark_cancelled(txn: Txn, cmd: CancelWork) -> Work:
     )
     txn.emit("WorkCancelled", cmd.work, reason=cmd.reason, **txn.work_event_details(item.spec))
     return item
-
-
-@handles(RetryWork)
-def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
-    item = txn.work.require(cmd.work)
-    if item.status is WorkStatus.PENDING:
-        return item.status
-    if item.status in LIVE_WORK or item.status is WorkStatus.COMPLETED:
-        raise Refused(
-            Code.ILLEGAL_TRANSITION,
-            f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
-        )
-    spec = item.spec
-    deleted_resources.refuse_retry_of_deleted_resource(txn.state, spec)
-    if stopping_jobs := _list_live_jobs_of_item(txn, item):
-        last_job = stopping_jobs[0]
-        raise Refused(
-            Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"
-        )
-    if spec.unique and (holder := txn.state.index.unique.get(spec.unique)):
-        conflict = f"work item {holder!r} now has the unique name {spec.unique!r}"
-        if txn.cluster.supports(CLEARED_FAILURES):
-            conflict = (
-                f"no retry is needed, because work item {holder!r} has replaced {item.work!r} as {spec.unique!r}; "
-                f"follow it with `ringrift-node logs -f {holder}`"
-            )
-        raise Refused(Code.CONFLICT, conflict)
-    check_dependencies(txn, spec)
-    if error := add_dependency_outputs(txn, item):
-        raise Refused(Code.INVALID, error)
-    # Read the row again, because it may have just received inputs from its dependencies.
-    obsolete_items.refuse_retry_of_obsolete_item(txn.state, txn.work.require(item.work))
-    update_needs_of_retried_item(txn, txn.work.require(item.work))
-    now = txn.now_ms
-    txn.work.change(
-        item.work,
-        status=WorkStatus.PENDING,
-        attempts=0,
-        grants_before=item.grants,
-        job="",
-        ready_at_ms=now,
-        expires_at_ms=now + spec.ttl_ms if spec.ttl_ms else 0,
-        finished_at_ms=0,
-        failed_on=(),
-        reason=cmd.reason,
-        error_class="",
-    )
-    if item.cleared or item.reason_code:
-        txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET, reason_code=UNSET))
-    checkpoints.reinstate_suspected_checkpoints(txn, item)  # The user may have fixed the program.
-    txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.work_event_details(item.spec))
-    return WorkStatus.PENDING
 
 
 def handle_item_deadline(txn: Txn, item: Work) -> None:

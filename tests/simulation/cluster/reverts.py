@@ -242,7 +242,8 @@ REVERTS = {
         Rule.PROGRESS,
         training.retry_training_without_its_input,
         {
-            "statemachine.work.obsolete_items.OBSOLETE_ITEM_CHECKS": NEVER,
+            "statemachine.work.eligibility.OBSOLETE_ITEM_CHECKS": NEVER,
+            "statemachine.work.manual_retries.OBSOLETE_ITEM_CHECKS": NEVER,
             f"{_CONTROLLERS}.training.train._cancel_training_if_outdated": lambda state, training: [],
             f"{_CONTROLLERS}.work_items._is_any_artifact_lost": (
                 lambda state, digests: _is_any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
@@ -337,7 +338,7 @@ REVERTS = {
     "late-item-revives-config": Revert(
         Rule.DELETION,
         configs.delete_and_recreate_config,
-        {"statemachine.work.deleted_resources.is_config_deleted": lambda state, config: False},
+        {"statemachine.cluster.tombstones.refuse_item_of_deleted_config": lambda *arguments: None},
     ),
     "deletion-takes-shared-file": Revert(
         Rule.DELETION,

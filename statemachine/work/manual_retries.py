@@ -1,28 +1,81 @@
-"""Detects work items that cannot run again, or must not, because the cluster has moved on since they were added."""
+"""Returns a failed, cancelled or expired work item to the queue at an operator's request.
+
+The retry is refused if the item cannot run again, or must not, because the cluster has moved on since it was added.
+`statemachine.jobs.retries` decides on automatic retries.
+"""
 
 from __future__ import annotations
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from statemachine.cluster import tombstones
+from statemachine.cluster.stage_needs import update_needs_of_retried_item
 from statemachine.commands.origins import Purpose
+from statemachine.commands.work import RetryWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import CLEARED_FAILURES, OBSOLETE_ITEM_CHECKS
 from statemachine.origins import get_model_origin, has_purpose
 from statemachine.schema.artifacts import TRAINING_STATE
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.window import all_item_inputs
+from statemachine.transitions import handles
+from statemachine.txn import Txn
+from statemachine.work import checkpoints
+from statemachine.work.eligibility import missing_input_error
+from statemachine.work.queue import add_dependency_outputs, check_dependencies, list_live_jobs_of_item
 
 
-def missing_input_error(state: State, item: Work) -> str:
-    """Describe the first input of an item that is not a registered artifact, or return "" if there is none.
-
-    An item without a template is exempt, because the external worker that claims it may have its own copy of the file.
-    """
-    if not state.cluster.supports(OBSOLETE_ITEM_CHECKS) or not item.spec.template:
-        return ""
-    for file in all_item_inputs(state.artifacts, item):
-        if file.digest not in state.artifacts:
-            return f"its input {file.name!r} (artifact {file.digest}) has been deleted or was never uploaded"
-    return ""
+@handles(RetryWork)
+def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
+    item = txn.work.require(cmd.work)
+    if item.status is WorkStatus.PENDING:
+        return item.status
+    if item.status in LIVE_WORK or item.status is WorkStatus.COMPLETED:
+        raise Refused(
+            Code.ILLEGAL_TRANSITION,
+            f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
+        )
+    spec = item.spec
+    tombstones.refuse_retry_of_deleted_resource(txn.state, spec)
+    if stopping_jobs := list_live_jobs_of_item(txn, item):
+        last_job = stopping_jobs[0]
+        raise Refused(
+            Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"
+        )
+    if spec.unique and (holder := txn.state.index.unique.get(spec.unique)):
+        conflict = f"work item {holder!r} now has the unique name {spec.unique!r}"
+        if txn.cluster.supports(CLEARED_FAILURES):
+            conflict = (
+                f"no retry is needed, because work item {holder!r} has replaced {item.work!r} as {spec.unique!r}; "
+                f"follow it with `ringrift-node logs -f {holder}`"
+            )
+        raise Refused(Code.CONFLICT, conflict)
+    check_dependencies(txn, spec)
+    if error := add_dependency_outputs(txn, item):
+        raise Refused(Code.INVALID, error)
+    # Read the row again, because it may have just received inputs from its dependencies.
+    refuse_retry_of_obsolete_item(txn.state, txn.work.require(item.work))
+    update_needs_of_retried_item(txn, txn.work.require(item.work))
+    now = txn.now_ms
+    txn.work.change(
+        item.work,
+        status=WorkStatus.PENDING,
+        attempts=0,
+        grants_before=item.grants,
+        job="",
+        ready_at_ms=now,
+        expires_at_ms=now + spec.ttl_ms if spec.ttl_ms else 0,
+        finished_at_ms=0,
+        failed_on=(),
+        reason=cmd.reason,
+        error_class="",
+    )
+    if item.cleared or item.reason_code:
+        txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET, reason_code=UNSET))
+    checkpoints.reinstate_suspected_checkpoints(txn, item)  # The user may have fixed the program.
+    txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.work_event_details(item.spec))
+    return WorkStatus.PENDING
 
 
 def refuse_retry_of_obsolete_item(state: State, item: Work) -> None:
