@@ -18,7 +18,10 @@ from msgspec.structs import replace
 from statemachine import old_names
 from statemachine.accounting import speeds
 from statemachine.cluster.control import OPERATOR_ACTED
+from statemachine.commands.origins import Purpose
+from statemachine.feature_levels import OPTIONAL_RESULTS
 from statemachine.indexes import deadlines
+from statemachine.origins import has_purpose
 from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
@@ -31,7 +34,6 @@ from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import checkpoints, project_versions
 from statemachine.work.availability import find_object_store_proxy_nodes, is_artifact_unavailable, reachable_holders
-from statemachine.work.optional_results import is_result_optional
 from statemachine.work.window import all_item_inputs
 
 if not TYPE_CHECKING:  # pragma: no branch
@@ -39,6 +41,9 @@ if not TYPE_CHECKING:  # pragma: no branch
 
 #: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"
+
+#: The work types whose results the pipeline, tests, tournaments and searches read.
+TYPES_WITH_RESULTS = frozenset({"initial", "selfplay", "training", "evaluation", "audit", "search"})
 
 
 class ResolvedInput(Struct, frozen=True):
@@ -67,6 +72,29 @@ class Assignment(Struct, frozen=True):
     packed: ResolvedInput | None = None
     #: Whether exit code 0 completes the job even if the program reports no result.
     is_result_optional: bool = False
+
+
+def is_result_optional(state: State, item: Work) -> bool:
+    """Return whether an item is one-off work whose template declares no output.
+
+    Agents of earlier releases fail such a job. The feature level keeps the outcome independent of the job's node.
+    """
+    spec = item.spec
+    if not state.cluster.supports(OPTIONAL_RESULTS) or spec.work_type in TYPES_WITH_RESULTS:
+        return False
+    config = state.config(spec.config)
+    is_pipeline_stage = config is not None and spec.work_type in config.stages
+    if is_pipeline_stage or spec.gauntlet or has_purpose(item, Purpose.SEARCH):
+        return False
+    template = state.template(spec.template)
+    return template is not None and not (
+        template.outputs
+        or template.summary
+        or template.result
+        or template.require_outputs
+        or template.require_counts
+        or template.state
+    )
 
 
 def node_job_assignments(state: State, peer: str) -> list[Assignment]:

@@ -14,7 +14,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import gang_members
 from statemachine.work.eligibility import Obstacle
-from statemachine.work.gang_pools import GangNodePool, iter_gang_pools_of_node
+from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node
 from statemachine.work.project_versions import describe_build_job_waits_for
 
 #: Maximum number of nodes or members that one message names.

@@ -11,6 +11,7 @@ from statemachine.commands.origins import STAGE_PURPOSES
 from statemachine.errors import Code
 from statemachine.feature_levels import CHECKPOINT_FALLBACK, RETRY_AFTER_CHANGE
 from statemachine.origins import get_item_origin
+from statemachine.queries import is_result_optional
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.projects import ProjectVersion
@@ -19,7 +20,6 @@ from statemachine.state import State
 from statemachine.work import checkpoints, gang_members
 from statemachine.work.availability import is_artifact_unavailable
 from statemachine.work.manual_retries import explain_why_item_is_obsolete
-from statemachine.work.optional_results import is_result_optional
 from statemachine.work.pinned_templates import get_source_template_name
 from statemachine.work.project_versions import find_project_version_of_job
 from statemachine.work.window import all_item_inputs

@@ -18,8 +18,7 @@ from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.gang_members import list_failed_jobs_since_manual_retry
-from statemachine.work.gang_pools import GangNodePool, iter_gang_pools_of_node
+from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node, list_failed_jobs_since_manual_retry
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 

@@ -29,7 +29,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.work.gang_pools import GangNodePool, iter_gang_pools_of_node
+from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 

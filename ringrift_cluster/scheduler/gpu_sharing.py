@@ -21,8 +21,7 @@ from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Gpu, Needs
-from statemachine.work.eligibility import find_placement_obstacle, free_gpus
-from statemachine.work.gpu_job_cores import count_node_cores, count_reserved_cores
+from statemachine.work.eligibility import count_node_cores, count_reserved_cores, find_placement_obstacle, free_gpus
 
 #: The work types whose GPU sharing is limited by measured throughput. Other types are limited by GPU memory.
 GPU_SHARING_TYPES = frozenset({"selfplay", "evaluation"})

@@ -26,8 +26,12 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_placement_obstacle, list_schedulable_free_gpus
-from statemachine.work.gpu_job_cores import asks_for_cores
+from statemachine.work.eligibility import (
+    WHOLE_GPU_TYPES,
+    asks_for_cores,
+    find_placement_obstacle,
+    list_schedulable_free_gpus,
+)
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 

@@ -35,6 +35,7 @@ from statemachine.work import availability
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     WHOLE_GPU_TYPES,
+    asks_for_cores,
     find_item_obstacle,
     find_placement_obstacle,
     find_unavailable_input_obstacle,
@@ -42,7 +43,6 @@ from statemachine.work.eligibility import (
     needs_whole_gpu,
 )
 from statemachine.work.gang_members import gang_network
-from statemachine.work.gpu_job_cores import asks_for_cores
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 

@@ -19,9 +19,10 @@ from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Needs
-from statemachine.work import gpu_job_cores, project_versions
+from statemachine.work import project_versions
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
+    count_granted_slots,
     find_item_obstacle,
     find_node_obstacle,
     free_gpus,
@@ -219,7 +220,7 @@ def create_fenced_job(
         version = project_versions.version_for_template_name(txn.state, spec.template, spec.config)
     needs = txn.state.resource_needs(spec)
     if gpus and txn.cluster.supports(GPU_JOB_CORES):
-        granted_slots = gpu_job_cores.count_granted_slots(txn.peers.require(peer).facts, spec.work_type, needs)
+        granted_slots = count_granted_slots(txn.peers.require(peer).facts, spec.work_type, needs)
         needs = replace(needs, cpu_slots=granted_slots)
     lease_ms = timing.lease_duration_ms(spec.work_type)
     if needs.nodes > 1:

@@ -1,15 +1,19 @@
-"""Read-only helpers for the jobs of a gang and for the networks on which gangs run.
+"""Read-only helpers for the jobs of a gang and for the networks and pools of nodes on which gangs run.
 
 Rank 0 of an item's Nth assignment is the job `ITEM.N`, like the only job of an ordinary item. Rank R is `ITEM.N.rR`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import SSH, Peer
 from statemachine.schema.work import Work
+from statemachine.types import Needs
 
 #: A node announces its gang network as a label with this prefix, because `PeerFacts` cannot have more fields.
 NETWORK_LABEL = "gang-network:"
@@ -21,6 +25,30 @@ def gang_network(peer: Peer) -> str:
         return ""
     labels = peer.facts.labels
     return next((label.removeprefix(NETWORK_LABEL) for label in labels if label.startswith(NETWORK_LABEL)), "")
+
+
+class GangNodePool(NamedTuple):
+    """A gang network and a GPU model. The model is empty for a gang that needs no GPU."""
+
+    network: str
+    gpu_model: str
+
+
+def iter_gang_pools_of_node(peer: Peer, needs: Needs) -> Iterator[tuple[GangNodePool, Peer]]:
+    """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
+    network = gang_network(peer)
+    if not network:
+        return
+    if not needs.gpus or not peer.facts.gpus:
+        yield GangNodePool(network, ""), peer
+        return
+    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus)
+    if len(models) == 1:
+        yield GangNodePool(network, peer.facts.gpus[0].name), peer
+        return
+    for model in models:
+        gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)
+        yield GangNodePool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
 
 
 def member_job_id(first_job: str, rank: int) -> str:

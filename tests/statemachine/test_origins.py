@@ -17,10 +17,10 @@ from statemachine.commands.work import AddWork, AddWork4, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.feature_levels import ORIGINS, REASON_CODES, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.registry import may_skip_gating_match
+from statemachine.queries import is_result_optional
 from statemachine.schema.artifacts import RECOVERED
 from statemachine.schema.peers import OWNER_HOURS_PREFIX, PREEMPTED, STOPPING
 from statemachine.types import Beat, Evidence, Format, NotReadyCode, Output, ReasonCode, Take
-from statemachine.work.optional_results import is_result_optional
 from tests.support.state_machine import CONFIG, add_work, build_peer_facts, digest_of, join_node, play_games
 from tests.support.training_lines import BY_ADMIN, BY_USER, LineCluster
 

@@ -13,12 +13,12 @@ from statemachine.commands.work import AddWork, RetryWork, RunCommand
 from statemachine.errors import Code
 from statemachine.feature_levels import OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
+from statemachine.queries import is_result_optional
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Needs, VoterInfo
-from statemachine.work.optional_results import is_result_optional
 from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,

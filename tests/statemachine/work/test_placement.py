@@ -6,14 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.cluster import PauseCluster
-from statemachine.commands.peers import DrainGpu, DrainPeer
+from statemachine.commands.peers import DrainGpu, DrainPeer, JoinPeer
 from statemachine.commands.work import PlaceWork
 from statemachine.errors import Code
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Limits
 from statemachine.settings.templates import Template
-from statemachine.types import Gpu, GpuDrain, Needs
+from statemachine.types import Gpu, GpuDrain, Needs, PeerFacts
 from statemachine.work.eligibility import find_placement_obstacle, list_schedulable_free_gpus
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -23,6 +23,7 @@ from tests.support.state_machine import (
     change_setting,
     claim_work,
     complete_job,
+    define_template,
     fail_job,
     given,
     join_node,
@@ -299,3 +300,29 @@ def test_a_host_for_tournaments_is_left_to_them_unless_an_item_asks_for_it():
     asked = (Needs(), Needs(peers=("h1",)), Needs(labels=("ssh",)), Needs(labels=("tournament",)))
     found = [find_placement_obstacle(host, "selfplay", needs, (), Limits()) for needs in asked]
     assert [one.code if one else "" for one in found] == ["tournament_host", "", "", ""]
+
+
+GIB = 1 << 30
+SELFPLAY = Needs(cpu_slots=8, gpus=1, vram_bytes=4 * GIB)
+
+
+@pytest.mark.parametrize(
+    ("cores", "work_type", "needs", "obstacle_code"),
+    [
+        (8, "selfplay", SELFPLAY, "cores"),
+        (16, "selfplay", SELFPLAY, None),
+        (8, "evaluation", SELFPLAY, None),
+        (8, "report", Needs(cpu_slots=1), "cores"),
+        (9, "report", Needs(cpu_slots=1), None),
+    ],
+)
+def test_a_job_needs_free_cores_beside_selfplay_on_a_gpu(cores, work_type, needs, obstacle_code):
+    facts = PeerFacts(cpu_cores=cores, cpu_slots=cores, gpus=(Gpu("gpu0", "H100", 80 * GIB),))
+    state = given(
+        define_template(),
+        JoinPeer("a", 1, "boot", "follower", "http://a:8770", facts),
+        add_work("play", needs=SELFPLAY),
+        assign_work("play", "a", ("gpu0",)),
+    ).state
+    obstacle = find_placement_obstacle(state.peers["a"], work_type, needs, state.jobs.values(), state.limits)
+    assert (obstacle and obstacle.code) == obstacle_code

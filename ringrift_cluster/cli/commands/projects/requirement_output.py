@@ -24,9 +24,8 @@ from statemachine.schema.peers import Peer
 from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Needs
-from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.gang_pools import iter_gang_pools_of_node
-from statemachine.work.gpu_job_cores import asks_for_cores
+from statemachine.work.eligibility import asks_for_cores, find_placement_obstacle
+from statemachine.work.gang_members import iter_gang_pools_of_node
 
 
 def format_needs(needs: Needs, work_type: str = "") -> str:
