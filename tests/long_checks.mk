@@ -15,7 +15,9 @@ LOAD ?= 2
 AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
-	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
+	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security monitoring) \
+	$(addprefix tests/ringrift_cluster/extensions/,learner searches ssh_client ssh_hosts ssh_fleet/commands) \
+	tests/ringrift_cluster/extensions/autoscaler/test_terminate_command.py
 # The tests of the agent, and the other tests that run a live agent.
 AGENT_TESTS = tests/executors/agent \
 	$(sort $(shell grep -rlE --exclude-dir=agent --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))
@@ -46,7 +48,8 @@ simulate-ratings: $(STAMP) ## compare the ratings of up to 1,000 generations wit
 	$(if $(ARGS),$(BIN)/python -m tests.simulation.ratings $(ARGS),$(LONG_TESTS))
 
 simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 8 minutes
-	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
+	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers \
+		tests/ringrift_cluster/extensions/searches
 
 ##@ Real processes under faults
 
@@ -174,6 +177,8 @@ test-old-python: $(STAMP) ## test fleet install on a machine that has only Pytho
 # The Linux build of torch, which the export needs, does not load on the simulated platform.
 test-macos: $(STAMP) ## run the CLI tests without Linux-only system calls
 	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects \
+		$(addprefix tests/ringrift_cluster/extensions/,learner ssh_fleet/commands searches/test_commands.py) \
+		tests/ringrift_cluster/extensions/autoscaler/test_terminate_command.py \
 		--ignore tests/ringrift_cluster/extensions/learner/test_export_model.py
 
 test-lowest-versions: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ringrift_cluster.node import lifecycle
+from tests.docs.reference.alert_kinds import list_alert_kinds
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "reference" / "diagnostics.md").read_text(encoding="utf-8")
@@ -15,8 +16,6 @@ RULES = (ROOT / "deploy" / "prometheus" / "rules.yml").read_text(encoding="utf-8
 SOURCES = [path for room in ("ringrift_cluster", "executors", "statemachine") for path in (ROOT / room).rglob("*.py")]
 #: Log levels of events that need operator attention. Events that stop a node are logged by `begin_with_error`.
 TROUBLE = {"error", "exception", "critical"}
-#: Alerts that a single loop generates from two series.
-FILLING = {"disk_filling", "memory_filling"}
 
 
 def documented() -> set[str]:
@@ -25,15 +24,11 @@ def documented() -> set[str]:
 
 
 def given(source: str) -> Iterator[str]:
-    """Yield a module's alerts and its log events that need operator attention."""
-    if "event=" not in source and "Alarm.of(" not in source and ".begin_with_error(" not in source:
+    """Yield a module's log events that need operator attention."""
+    if "event=" not in source and ".begin_with_error(" not in source:
         return
     for call in ast.walk(ast.parse(source)):
         match call:
-            case ast.Call(
-                func=ast.Attribute(attr="of", value=ast.Name(id="Alarm")), args=[ast.Constant(str(kind)), *_]
-            ):
-                yield kind
             case ast.Call(
                 func=ast.Attribute(attr="begin_with_error"), args=[ast.Constant(str(sign)), _, ast.Name(id=code), *_]
             ):
@@ -47,7 +42,8 @@ def given(source: str) -> Iterator[str]:
 
 def test_every_alarm_alert_exit_code_and_error_of_the_log_is_documented() -> None:
     signs = {sign for path in SOURCES for sign in given(path.read_text(encoding="utf-8"))}
+    signs |= {kind.name for kind in list_alert_kinds()}
     alerts = set(re.findall(r"alert: (\w+)", RULES))
     codes = {str(value) for name, value in vars(lifecycle).items() if name.startswith("EXIT_")}
     assert {"stalled", "no_leader", "node_refused"} <= signs
-    assert (signs | FILLING | alerts | codes) - documented() == set()
+    assert (signs | alerts | codes) - documented() == set()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,13 +13,17 @@ from tests.executors.nvml import Driver
 from tests.support.sshd import Sshd, missing
 
 
-@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("test-slow"))], scope="session")
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
-    if why := missing(request.param):
+def run_ssh_server(kind: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sshd]:
+    if why := missing(kind):
         pytest.skip(why)
-    made = Sshd(request.param, tmp_path_factory.mktemp("ssh") / "sshd")
+    made = Sshd(kind, tmp_path_factory.mktemp("ssh") / "sshd")
     yield made
     made.kill()
+
+
+@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("test-slow"))], scope="session")
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sshd]:
+    yield from run_ssh_server(request.param, tmp_path_factory)
 
 
 @pytest.fixture

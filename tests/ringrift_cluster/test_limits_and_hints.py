@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from executors.workloads import cma_es
 from ringrift_cluster.api import forward
-from ringrift_cluster.cli.commands.fleet import Autoscaling
 from ringrift_cluster.extensions.autoscaler.commands import describe_when_machine_terminates
 from ringrift_cluster.extensions.ssh_hosts.routes import parse_participants
 from ringrift_cluster.monitoring import history_metrics
@@ -18,6 +17,7 @@ from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
 from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
+from statemachine.settings import Autoscaling
 from statemachine.types import PeerFacts
 from tests.support.state_machine import StateMachineCluster
 

@@ -30,3 +30,8 @@ def test_a_module_that_never_was_is_an_error(name: str) -> None:
 
 def test_a_moved_module_is_the_same_object_under_its_old_name() -> None:
     assert import_module("executors.workloads.boards") is import_module("executors.workloads.games.boards")
+
+
+def test_a_copy_of_the_released_slurm_provider_finds_its_imports() -> None:
+    assert callable(import_module("ringrift_cluster.autoscaler.sbatch_options").derive_requested_resources)
+    assert callable(import_module("ringrift_cluster.autoscaler.slurm_reasons").classify_pending_job)

@@ -7,6 +7,7 @@ import socket
 import sys
 from collections.abc import Callable
 from functools import partial
+from types import ModuleType
 from typing import Any
 
 
@@ -41,3 +42,13 @@ def allow_connections_only_to(*addresses: tuple[str, int]) -> None:
             raise OSError(errno.ENETUNREACH, f"{arguments[1]} is not an address of this test")
 
     sys.addaudithook(check_destination)
+
+
+def remove_extensions() -> None:
+    """Empty the list of optional features, and make every import of their code fail."""
+    import ringrift_cluster.extensions
+
+    ringrift_cluster.extensions.__path__ = []
+    registry = sys.modules["ringrift_cluster.extensions.registry"] = ModuleType("registry")
+    registry.EXTENSIONS = ()
+    sys.modules["executors.game_rules"] = sys.modules["executors.workloads"] = None

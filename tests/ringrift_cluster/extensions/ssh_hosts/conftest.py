@@ -1,5 +1,17 @@
-"""The tests of SSH hosts use the SSH servers and the GPU driver of the executors' tests."""
+"""The SSH servers and the GPU driver of the hosts."""
 
-from tests.executors.conftest import driver, library, server
+from __future__ import annotations
 
-__all__ = ["driver", "library", "server"]
+from collections.abc import Iterator
+
+import pytest
+
+from tests.executors.conftest import driver, library, run_ssh_server
+from tests.support.sshd import Sshd
+
+__all__ = ["driver", "library"]
+
+
+@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("test-slow"))], scope="session")
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sshd]:
+    yield from run_ssh_server(request.param, tmp_path_factory)

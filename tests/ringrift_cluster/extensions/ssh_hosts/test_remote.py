@@ -126,7 +126,7 @@ def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alon
             names += [node.module or ""] if isinstance(node, ast.ImportFrom) else []
             roots = {found.split(".")[0] for found in names}
             # psutil replaces /proc only on non-Linux systems, and agentless hosts always run Linux.
-            assert roots <= sys.stdlib_module_names | {"executors", "psutil"} | siblings, name
+            assert roots <= sys.stdlib_module_names | {"executors", "ringrift_cluster", "psutil"} | siblings, name
 
 
 @pytest.fixture
