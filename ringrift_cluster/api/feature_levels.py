@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import StartSearch
@@ -64,11 +65,3 @@ async def find_feature_level_errors(call: RequestContext, commands: Iterable[Com
             feature = describe_feature_used_by_command(unwrap_command(commands[index]))
             errors[index] = f"{feature} {format_feature_level_requirement(required_level, level)}"
     return errors
-
-
-def format_feature_level_requirement(needed: int, level: int) -> str:
-    """Return the end of an error message, which explains that a feature requires a higher feature level."""
-    return (
-        f"requires feature level {needed}, but the cluster is at level {level}; when every node runs a release that "
-        f"supports it, raise the level with `ringrift-node cluster feature-level {level + 1}`"
-    )

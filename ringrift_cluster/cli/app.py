@@ -22,11 +22,11 @@ from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.cli.guesses import rewrite_command_line
 from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.extensions.registry import EXTENSIONS
-from ringrift_cluster.node.extension import Extension
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
+
+    from ringrift_cluster.node.extension import Extension
 
 HELP = """Train board-game AI by self-play on a fleet of machines.
 
@@ -52,6 +52,12 @@ LOCATIONS = {
 }
 
 
+def _list_extensions() -> Sequence[Extension]:
+    from ringrift_cluster.extensions.registry import EXTENSIONS  # Most commands start faster without it.
+
+    return EXTENSIONS
+
+
 def _copy_as_hidden_command(command: click.Command) -> click.Command:
     hidden_copy = copy(command)
     hidden_copy.hidden = True
@@ -61,24 +67,21 @@ def _copy_as_hidden_command(command: click.Command) -> click.Command:
 class RootCommandGroup(Group):
     """The root command group. A command's module is imported on first use, so `--help` imports no command."""
 
-    def __init__(self, extensions: Sequence[Extension], *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._extensions = extensions
-        self._extensions_by_path = {path: extension for extension in extensions for path in extension.command_paths}
-        self._absent_paths = {
-            path
-            for path, location in LOCATIONS.items()
-            if location == FROM_EXTENSION and path not in self._extensions_by_path
-        }
         self._register_loaders(self, "")
 
     def find_command_at(self, path: str) -> click.Command:
         """Return the command at a path that is known to exist, such as `nodes gpus list`."""
+        command = self._find_command_at(path)
+        if command is None:
+            raise LookupError(f"the command tree has no command {path!r}")
+        return command
+
+    def _find_command_at(self, path: str) -> click.Command | None:
         command: click.Command | None = self
         for name in path.split():
             command = command.find_command(name) if isinstance(command, Group) else None
-        if command is None:
-            raise LookupError(f"the command tree has no command {path!r}")
         return command
 
     def _register_loaders(self, group: Group, group_path: str) -> None:
@@ -86,20 +89,25 @@ class RootCommandGroup(Group):
         for paths, load in ((LOCATIONS, self._import_command), (cli_names.COMMANDS, self._load_alias)):
             for path in paths:
                 parent, _, name = path.rpartition(" ")
-                if parent == group_path and cli_names.COMMANDS.get(path, path) not in self._absent_paths:
+                if parent == group_path:
                     group.loaders[name] = partial(load, path)
 
-    def _load_alias(self, path: str) -> click.Command:
-        return _copy_as_hidden_command(self.find_command_at(cli_names.COMMANDS[path]))
+    def _load_alias(self, path: str) -> click.Command | None:
+        command = self._find_command_at(cli_names.COMMANDS[path])
+        return None if command is None else _copy_as_hidden_command(command)
 
-    def _import_command(self, path: str) -> click.Command:
+    def _import_command(self, path: str) -> click.Command | None:
+        """Return the command at a path of the tree, or None if its extension is not listed."""
         module, attribute = LOCATIONS[path]
         is_hidden = path in cli_names.HIDDEN_COMMANDS
         target: Callable[..., Any]
         if (module, attribute) == EMPTY_GROUP:
             target = Group(help=SUMMARIES[path])
         elif (module, attribute) == FROM_EXTENSION:
-            target = self._extensions_by_path[path].load_command(path)
+            extension = next((entry for entry in _list_extensions() if path in entry.command_paths), None)
+            if extension is None:
+                return None
+            target = extension.load_command(path)
         else:
             package = "compat" if is_hidden else "cli"
             target = getattr(import_module(f"ringrift_cluster.{package}.commands.{module}"), attribute)
@@ -124,7 +132,7 @@ class RootCommandGroup(Group):
             command.set_default_command("list")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [name for name in SUMMARIES if name not in self._absent_paths]
+        return [*SUMMARIES]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -147,7 +155,7 @@ class RootCommandGroup(Group):
         return matches or [CompletionItem(name) for name in self.loaders if name.startswith(incomplete)]
 
     def invoke(self, ctx: click.Context) -> Any:
-        ctx.meta[EXTENSIONS_KEY] = self._extensions
+        ctx.meta[EXTENSIONS_KEY] = _list_extensions
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -177,8 +185,7 @@ class RootCommandGroup(Group):
         widest = max(map(len, self.list_commands(ctx)))
         for heading, section in COMMANDS.items():
             with formatter.section(heading):
-                names = [name for name in section if name not in self._absent_paths]
-                formatter.write_dl([(name.ljust(widest), SUMMARIES[name]) for name in names])
+                formatter.write_dl([(name.ljust(widest), summary) for name, (summary, *_) in section.items()])
 
 
 def _print_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
@@ -204,7 +211,7 @@ def _complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) ->
     return completion.complete_resource_names(kinds, params, prefix)
 
 
-def build_application(extensions: Sequence[Extension] = EXTENSIONS) -> RootCommandGroup:
+def build_application() -> RootCommandGroup:
     """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
@@ -219,7 +226,6 @@ def build_application(extensions: Sequence[Extension] = EXTENSIONS) -> RootComma
         ),
     ]
     return RootCommandGroup(
-        extensions,
         "ringrift-node",
         params=options,
         help=HELP,

@@ -1,6 +1,6 @@
 """The interface between the core and an optional feature. `ringrift_cluster.extensions.registry` lists the features.
 
-Every command imports the classes of all features, so each method imports its implementation only when it is called.
+Each method imports its implementation only when it is called, so that a command loads only the code that it needs.
 """
 
 from __future__ import annotations

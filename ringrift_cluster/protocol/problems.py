@@ -176,3 +176,11 @@ def build_problem_document(problem: Problem, instance: str = "", leader: LeaderH
         instance=instance,
         leader=leader if kind.status in (429, 503, 504) else None,
     )
+
+
+def format_feature_level_requirement(needed: int, level: int) -> str:
+    """Return the end of an error message, which explains that a feature requires a higher feature level."""
+    return (
+        f"requires feature level {needed}, but the cluster is at level {level}; when every node runs a release that "
+        f"supports it, raise the level with `ringrift-node cluster feature-level {level + 1}`"
+    )

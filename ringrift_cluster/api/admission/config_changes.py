@@ -15,14 +15,13 @@ from ringrift_cluster.api.admission.config_parameters import (
     is_job_parameter,
 )
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings, list_pacing_warnings
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ChangedValue, ConfigChange, NewConfig
 from ringrift_cluster.protocol.decoding import decode_setting
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.configs import ChangeConfig, NewLimit
 from statemachine.errors import Code

@@ -25,10 +25,9 @@ from executors.engines.names import BASELINES, parse_engine
 from executors.engines.version_players import BUILD, GIT, extract_version_digest_prefix
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine import queries
 from statemachine.errors import Code
 from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, MODELS_WITH_CODE_VERSIONS

@@ -19,7 +19,6 @@ from ringrift_cluster.api.admission.config_sizes import format_automatic_sizes
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.extension_parts import ExtensionParts
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.model_rows import build_head_view
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
@@ -39,7 +38,7 @@ from ringrift_cluster.protocol.configs import (
     ConfigView,
     NewConfig,
 )
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine import queries
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.errors import Code

@@ -11,13 +11,12 @@ from fastapi import APIRouter
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state, resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.deletions import ConfigDeletionRequest, Deletion, DeletionRequest
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine.commands.deletions import DeleteResource, PurgeConfig
 from statemachine.deletion.plans import DeletedContents
 from statemachine.deletion.resources import plan_deletion

@@ -19,12 +19,11 @@ from starlette.responses import StreamingResponse
 from ringrift_cluster.api.compression import build_compressible_stream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, EventFilter, EventQuery
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine import queries
 from statemachine.errors import Code
 from statemachine.feature_levels import EVENT_DETAILS

@@ -13,7 +13,6 @@ from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_pla
 from ringrift_cluster.api.admission.new_tests import choose_gating_games
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.review_views import build_verdict_review
 from ringrift_cluster.api.routing import ApiRoute
@@ -37,7 +36,7 @@ from ringrift_cluster.protocol.gauntlets import (
     Statistic,
 )
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine import queries
 from statemachine.commands import Effect

@@ -25,7 +25,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "cost", "history", "channels"}
 #: Commands whose `--config` option can also be given as the last positional argument.
 CONFIG_LAST = {"list", "add", "start"}
-#: The key under which the application stores its optional features in the context's `meta`.
+#: The key in the context's `meta` of the application's function that lists the optional features.
 EXTENSIONS_KEY = "ringrift.extensions"
 
 
@@ -158,8 +158,8 @@ class Command(click.Command):
 
 def get_extensions() -> Sequence[Extension]:
     """Return the optional features of the application whose command is running."""
-    extensions: Sequence[Extension] = click.get_current_context().meta[EXTENSIONS_KEY]
-    return extensions
+    list_extensions: Callable[[], Sequence[Extension]] = click.get_current_context().meta[EXTENSIONS_KEY]
+    return list_extensions()
 
 
 class Group(click.Group):
@@ -167,20 +167,20 @@ class Group(click.Group):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        #: For each command that is added on first use, the function that returns the command.
-        self.loaders: dict[str, Callable[[], click.Command]] = {}
+        #: For each command that is added on first use, the function that returns the command, or None if it is absent.
+        self.loaders: dict[str, Callable[[], click.Command | None]] = {}
 
     def find_command(self, name: str) -> click.Command | None:
         """Return the subcommand `name`, which is loaded if necessary, or None."""
-        if name not in self.commands and name in self.loaders:
-            self.add_command(self.loaders[name](), name)
+        if name not in self.commands and name in self.loaders and (command := self.loaders[name]()):
+            self.add_command(command, name)
         return self.commands.get(name)
 
     def load_all_commands(self) -> None:
         """Load the commands of this group and of its subgroups, and put them in the order of the help."""
         for name in self.loaders:
-            self.find_command(name)
-            self.commands[name] = self.commands.pop(name)
+            if self.find_command(name):
+                self.commands[name] = self.commands.pop(name)
         for command in list(self.commands.values()):
             if isinstance(command, Group):
                 command.load_all_commands()

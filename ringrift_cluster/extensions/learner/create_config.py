@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from executors.game_rules import openspiel_rules, python_games
 from executors.text.plurals import format_count
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.commands.settings import By
@@ -24,6 +23,7 @@ from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.protocol.configs import ConfigChanged
+from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig

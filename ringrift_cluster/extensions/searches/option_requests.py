@@ -13,7 +13,6 @@ from ringrift_cluster.api.admission import player_inputs
 from ringrift_cluster.api.admission.conditions import require_program_to_receive_parameter
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.admission.work import validate_item_against_template
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.controllers.evaluation.openings import count_openings_of_job
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
@@ -24,7 +23,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 from ringrift_cluster.extensions.searches.generations import SCORE
 from ringrift_cluster.projects.engine_configs import choose_default_base
 from ringrift_cluster.protocol.base import param_to_string
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from ringrift_cluster.protocol.searches import SearchStart
 from statemachine.commands.searches import MAX_OPTION_DIMENSIONS, StartOptionSearch, StartSearch
 from statemachine.commands.work import AddWork

@@ -21,7 +21,6 @@ from ringrift_cluster.api.admission.work import (
 )
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import build_unknown_config_error, paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
@@ -34,7 +33,7 @@ from ringrift_cluster.extensions.searches.heuristics import build_candidate_eval
 from ringrift_cluster.extensions.searches.inputs import check_search_inputs
 from ringrift_cluster.extensions.searches.option_requests import build_option_search, find_base_of_request
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
     Best,

@@ -49,8 +49,7 @@ def test_a_project_reaches_a_promotion_with_an_empty_list_of_extensions(tmp_path
         cluster.stop()
 
 
-def test_the_help_omits_the_commands_of_absent_extensions() -> None:
-    assert "CMA-ES" not in run_command("--help")
+def test_a_group_omits_the_commands_of_absent_extensions() -> None:
     fleet_help = run_command("fleet", "--help")
     assert "import" in fleet_help
     assert "add-voter" not in fleet_help

@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.commands.projects import local_gpus, requirement_output
 from ringrift_cluster.cli.commands.projects.registration_output import (
@@ -40,6 +39,7 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.pacing import choose_pacing
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
+from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.feature_levels import (
     ALL_PROJECT_SETTINGS,
