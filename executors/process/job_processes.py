@@ -83,9 +83,10 @@ def list_child_pids() -> list[int]:
 
 def kill_adopted_processes(deadline: float, guard: int) -> None:
     """Kill adopted processes and their descendants, until none remain or the boot-time `deadline` passes."""
-    while (
-        orphans := [pid for pid in list_child_pids() if pid != guard]
-    ) and boot_clock.seconds_since_boot() < deadline:
+    while boot_clock.seconds_since_boot() < deadline:
+        orphans = [pid for pid in list_child_pids() if pid != guard]
+        if not orphans:
+            return
         for pid in orphans:
             try:
                 os.kill(pid, signal.SIGKILL)

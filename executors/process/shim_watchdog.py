@@ -66,9 +66,8 @@ class ShimWatchdog:
         was_shim_killed = False
         while True:
             # The shim kills the job at the start of the safety margin. The guard acts halfway through the margin.
-            remaining_s = (
-                shim_files.read_lease(self._job_dir, 0.0) - self._margin_s / 2 - boot_clock.seconds_since_boot()
-            )
+            ends_at_s = shim_files.read_lease(self._job_dir, 0.0)
+            remaining_s = ends_at_s - self._margin_s / 2 - boot_clock.seconds_since_boot()
             if remaining_s <= 0 and os.getppid() == self._shim:
                 os.kill(self._shim, signal.SIGKILL)
             elif not select.select([self._lifeline], [], [], max(remaining_s, 0.0))[0]:
@@ -78,12 +77,10 @@ class ShimWatchdog:
             break
         if shim_files.read_json_record(f"{self._job_dir}/exit.json") is None:
             for _ in range(2):
-                job_processes.kill_process_group(
-                    job_processes.read_recorded_process_group(self._job_dir), self._job_dir
-                )
-                time.sleep(
-                    job_processes.EXEC_DELAY_S
-                )  # Let a newly forked process call exec, so that the next pass can find it.
+                process_group = job_processes.read_recorded_process_group(self._job_dir)
+                job_processes.kill_process_group(process_group, self._job_dir)
+                # Let a newly forked process call exec, so that the next pass can find it.
+                time.sleep(job_processes.EXEC_DELAY_S)
             self._output.close_after_shim_failure()
             short_tmpdir.delete_links(self._job_dir)
             if was_shim_killed:  # This comes last, so that a kill of the whole container has reached the guard by now.
