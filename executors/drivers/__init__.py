@@ -1,1 +1,1 @@
-"""Drivers that run jobs on the local machine or on an agentless SSH host."""
+"""The interface to the machine on which a job runs, and the driver for the local machine."""

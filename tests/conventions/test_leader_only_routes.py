@@ -42,11 +42,12 @@ def find_unrelayed_functions(source: str) -> list[str]:
 
 
 def test_code_that_needs_the_leader_runs_through_the_relay() -> None:
-    sources = {path.name: path.read_text() for path in API.rglob("*.py") if path.name != "leader_relay.py"}
+    paths = [*API.rglob("*.py"), *API.with_name("extensions").glob("*/routes.py")]
+    sources = {f"{path.parent.name}/{path.name}": path.read_text() for path in paths if path.name != "leader_relay.py"}
     suspects = {
         name: text for name, text in sources.items() if any(map(text.__contains__, ("eader", *LEADER_ONLY_MEMBERS)))
     }
-    assert "voters.py" in suspects
+    assert {"routes/voters.py", "autoscaler/routes.py"} <= suspects.keys()
     unrelayed = {name: functions for name, text in suspects.items() if (functions := find_unrelayed_functions(text))}
     assert not unrelayed, "pass these functions to serve_on_leader, so that they work through a forwarded port"
 

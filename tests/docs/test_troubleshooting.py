@@ -40,7 +40,7 @@ def given(source: str) -> Iterator[str]:
                 pass
 
 
-def test_every_alarm_alert_exit_code_and_error_of_the_log_is_documented() -> None:
+def test_every_alert_exit_code_and_error_of_the_log_is_documented() -> None:
     signs = {sign for path in SOURCES for sign in given(path.read_text(encoding="utf-8"))}
     signs |= {kind.name for kind in list_alert_kinds()}
     alerts = set(re.findall(r"alert: (\w+)", RULES))

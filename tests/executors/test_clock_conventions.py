@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+GATEWAY = ROOT / "ringrift_cluster/extensions/ssh_hosts/gateway.py"
 CLOCK_READ = re.compile(
     r"\btime\.(time|monotonic|perf_counter|clock_gettime)(_ns)?\b|\.time\(\)|seconds_since_boot|datetime\.now"
     r"|^from time import"
@@ -61,23 +62,27 @@ def find_changed_internals(source: str) -> list[int]:
     return lines
 
 
+def list_executor_test_files() -> set[Path]:
+    return {*ROOT.glob("tests/executors/**/*.py"), *ROOT.glob("tests/ringrift_cluster/extensions/ssh_hosts/*.py")}
+
+
 def list_findings(paths: set[Path], find_lines: Callable[[str], list[int]]) -> list[str]:
     return [f"{path.relative_to(ROOT)}:{line}" for path in sorted(paths) for line in find_lines(path.read_text())]
 
 
 def test_the_agent_reads_only_its_injected_clock() -> None:
-    paths = set(ROOT.glob("executors/agent/**/*.py")) - REAL_TIME_FILES
+    paths = {*ROOT.glob("executors/agent/**/*.py"), GATEWAY} - REAL_TIME_FILES
     assert list_findings(paths, find_clock_reads) == [], "use resources.clock"
 
 
 def test_no_agent_test_sleeps_for_a_fixed_time() -> None:
     paths = set(ROOT.glob("tests/executors/agent/**/*.py"))
-    paths |= {path for path in ROOT.glob("tests/executors/**/*.py") if AGENT_HARNESS.search(path.read_text())}
+    paths |= {path for path in list_executor_test_files() if AGENT_HARNESS.search(path.read_text())}
     assert list_findings(paths, find_fixed_sleeps) == [], "advance the clock, or wait for a condition"
 
 
 def test_no_test_changes_the_internals_of_a_running_agent() -> None:
-    paths = set(ROOT.glob("tests/executors/**/*.py"))
+    paths = list_executor_test_files()
     assert list_findings(paths, find_changed_internals) == [], "advance the clock, or change the agent's environment"
 
 

@@ -116,7 +116,7 @@ async def test_a_sync_that_is_triggered_is_in_the_log(client: httpx.AsyncClient,
     assert (await client.post("/admin/sync/trigger")).json()["result"] == 3
 
 
-async def test_a_champion_that_no_node_can_deliver_is_an_alarm(
+async def test_a_champion_that_no_node_can_deliver_is_an_alert(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     async def alarms() -> list[str]:

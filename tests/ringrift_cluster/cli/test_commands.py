@@ -299,7 +299,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
         ("init",),  # test_init.py
-        ("games", "create"),  # test_create_game.py
+        ("games", "create"),  # test_create_config.py
         ("losses",),  # test_losses.py
         ("join-command",),  # tests/system/cluster/test_join_command.py
         ("doctor",),  # tests/system/cluster/test_doctor.py

@@ -175,7 +175,7 @@ def kinds(recent: trends.Series) -> list[str]:
     return [alarm.kind for alarm in trends.find_trend_alerts(recent)]
 
 
-def test_a_disk_that_will_be_full_within_four_hours_is_an_alarm() -> None:
+def test_a_disk_that_will_be_full_within_four_hours_is_an_alert() -> None:
     gib = 2.0**30
     (alarm,) = trends.find_trend_alerts({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)})
     assert alarm.kind == "disk_filling"
@@ -187,13 +187,13 @@ def test_a_disk_that_will_be_full_within_four_hours_is_an_alarm() -> None:
     assert kinds({"node/gpu-1/memory_free": falling(100 * gib, 4 * gib)}) == ["memory_filling"]
 
 
-def test_a_queue_that_only_grows_is_an_alarm() -> None:
+def test_a_queue_that_only_grows_is_an_alert() -> None:
     assert kinds({"pending": falling(10, -4)}) == ["queue_growing"]
     assert kinds({"pending": falling(500, -4)}) == []
     assert kinds({"pending": [10, 90] * 9}) == []
 
 
-async def test_what_a_trend_warns_of_is_among_the_alarms(services: Services) -> None:  # noqa: F811
+async def test_what_a_trend_warns_of_is_among_the_alerts(services: Services) -> None:  # noqa: F811
     services.trends = lambda: trends.find_trend_alerts({"pending": falling(10, -4)})
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:

@@ -111,7 +111,7 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     assert queries.resolve_input(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
 
 
-def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
+def test_the_alert_of_a_lost_champion_names_the_last_one_that_can_be_had():
     names = ("first", "second", "third", "lost")
     cluster = given(join_node("a"))
     for number, name in enumerate(names):

@@ -35,7 +35,7 @@ from tests.support.state_machine import (
 LATE_MS = st.Timing().alarm_after_ms
 
 
-def test_items_that_failed_for_good_are_an_alarm() -> None:
+def test_items_that_failed_for_good_are_an_alert() -> None:
     cluster = given(
         define_template(),
         join_node("a"),
@@ -48,7 +48,7 @@ def test_items_that_failed_for_good_are_an_alarm() -> None:
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
 
 
-def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> None:
+def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alert() -> None:
     stage = Stage(template="mine")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
     cluster = given(join_node("trainer"), change_setting(f"config/{CONFIG}", config))
@@ -70,7 +70,7 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> 
     assert find_state_alerts(cluster.state) == ()
 
 
-def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons() -> None:
+def test_nodes_that_are_there_and_take_no_work_are_an_alert_with_their_reasons() -> None:
     cluster = given(*(join_node(name, not_ready="low disk") for name in "abcd"), join_node("e"))
     (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
@@ -85,7 +85,7 @@ def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
     assert find_state_alerts(cluster.state) == ()
 
 
-def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
+def test_candidates_whose_tests_failed_are_an_alert_until_a_later_one_has_a_verdict() -> None:
     cluster = given(
         define_template(),
         define_game_config(),
@@ -112,7 +112,7 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
     assert found() == []
 
 
-def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_next_promotion() -> None:
+def test_a_config_that_went_back_to_the_champion_before_is_an_alert_until_the_next_promotion() -> None:
     cluster = given(
         define_template(),
         define_game_config(),

@@ -41,7 +41,7 @@ def late(cluster: StateMachineCluster, more_ms: int = 0) -> tuple[Alarm, ...]:
     return find_late_work_alerts(cluster.state)
 
 
-def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
+def test_a_kind_that_waits_for_minutes_is_an_alert_though_another_kind_runs() -> None:
     cluster = given(define_template(), join_node("a", slots=1), add_work("s"), assign_work("s", "a"), start_job("s"))
     cluster.apply_steps(
         add_work("t1", "training", template="run"), add_work("t2", "training", config="hex8_3p", template="run")
@@ -104,7 +104,7 @@ def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: StateMa
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"], why
 
 
-def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None:
+def test_a_program_that_no_node_has_is_an_alert_at_once_with_the_cause() -> None:
     lacks = Beat("a", 1, programs={"run": "/opt/tree"})
     cluster = given(define_template(), join_node("a"), join_node("b", slots=0), RecordHeartbeats((lacks,)))
     (alarm,) = find_late_work_alerts(cluster.state)
@@ -178,7 +178,7 @@ def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:
     assert "new disk" in alarm.sentence
 
 
-def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm() -> None:
+def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alert() -> None:
     cluster = given(define_template(), join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     moon, young = Needs(labels=("moon",)), add_work("young", config="hex8_4p", needs=Needs(labels=("sun",)))
     cluster.apply_steps(

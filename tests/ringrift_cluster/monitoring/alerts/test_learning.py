@@ -76,7 +76,7 @@ def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
     return {alarm.kind: alarm for alarm in find_training_progress_alerts(cluster.state)}
 
 
-def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_loss() -> None:
+def test_models_that_know_less_than_a_constant_guess_are_an_alert_with_their_loss() -> None:
     worse = {**LEARNT, "validation_value_loss": "0.7204"}
     cluster = learning(LEARNT, *[worse] * (WORSE_IN_A_ROW - 1))
     assert found(cluster) == {}
@@ -105,13 +105,13 @@ def test_every_config_is_counted_and_those_that_are_off_are_not() -> None:
     assert found(cluster) == {}
 
 
-def test_trainings_that_report_no_losses_raise_no_alarm() -> None:
+def test_trainings_that_report_no_losses_raise_no_alert() -> None:
     assert found(learning(*[{}] * 6)) == {}
     assert found(learning(*[{**GUESSING, "validation_value_loss": "nan", "dead_units": "many"}] * 6)) == {}
     assert latest_training_metrics(given().state, CONFIG) == {}
 
 
-def test_losses_that_stay_at_a_constant_guess_are_an_alarm() -> None:
+def test_losses_that_stay_at_a_constant_guess_are_an_alert() -> None:
     flat = {**GUESSING, "validation_value_loss": "0.6930", "validation_policy_loss": "1.8999"}
     assert found(learning(*[flat] * (FLAT_IN_A_ROW - 1))) == {}
     alarm = found(learning(*[flat] * FLAT_IN_A_ROW))["not_learning"]
@@ -121,13 +121,13 @@ def test_losses_that_stay_at_a_constant_guess_are_an_alarm() -> None:
     assert found(learning(*[policy_learns] * FLAT_IN_A_ROW)) == {}
 
 
-def test_a_score_head_of_which_most_is_dead_is_an_alarm() -> None:
+def test_a_score_head_of_which_most_is_dead_is_an_alert() -> None:
     (reason,) = found(learning({**LEARNT, "dead_units": "30 of 32"}))["not_learning"].reasons
     assert (reason.code, reason.count) == ("dead_units", 30)
     assert mentions(reason.detail, 30, 32)
 
 
-def test_candidates_that_are_all_rejected_are_an_alarm_until_one_is_champion() -> None:
+def test_candidates_that_are_all_rejected_are_an_alert_until_one_is_champion() -> None:
     cluster = learning(*[LEARNT] * REJECTED_IN_A_ROW)
     for number in range(REJECTED_IN_A_ROW):
         assert found(cluster) == {}
@@ -140,7 +140,7 @@ def test_candidates_that_are_all_rejected_are_an_alarm_until_one_is_champion() -
     assert found(cluster) == {}
 
 
-def test_a_config_that_has_not_trained_for_much_longer_than_usual_is_an_alarm() -> None:
+def test_a_config_that_has_not_trained_for_much_longer_than_usual_is_an_alert() -> None:
     cluster = learning(LEARNT)
     cluster.advance_time(30 * MINUTE_MS)
     train(cluster, "m1", LEARNT)

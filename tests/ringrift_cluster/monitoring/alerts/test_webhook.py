@@ -73,7 +73,7 @@ def told(services: Services) -> Told:  # noqa: F811
     return Told(services)
 
 
-async def test_an_alarm_is_told_once_when_it_lasts_and_once_when_it_is_over(told: Told) -> None:
+async def test_an_alert_is_told_once_when_it_lasts_and_once_when_it_is_over(told: Told) -> None:
     told.alarms = (DISK,)
     await told.wait(DEBOUNCE_S / 2)
     assert told.webhook.told == []
@@ -94,7 +94,7 @@ async def test_the_failures_of_several_stages_are_one_alert(told: Told) -> None:
     assert all(alarm.headline in told.webhook.got[0]["text"] for alarm in told.alarms)
 
 
-async def test_work_that_waits_is_told_like_every_alarm_of_the_status(told: Told, replica: MemoryReplica) -> None:
+async def test_work_that_waits_is_told_like_every_alert_of_the_status(told: Told, replica: MemoryReplica) -> None:
     replica.commit_commands(AddWork(work="w", work_type="export"))
     replica.advance_time(3_600_000)
     await told.wait(2 * DEBOUNCE_S)
