@@ -100,6 +100,7 @@ nav:
       - reference/job-templates.md
       - reference/game-protocols.md
       - reference/openspiel.md
+      - reference/learner-parameters.md
       - reference/matches.md
       - reference/node-configuration.md
       - reference/cluster-settings.md

@@ -302,3 +302,6 @@ INPUT_WAITS = 6
 LASTING_CHECKPOINT_COPIES = 6
 #: A job that has killed its shim or its whole node counts as killed. The other jobs are retried at different times.
 KILLED_SHIMS = 6
+#: The templates of the built-in trainer pass on its weight decay and validation share, and nodes report which of the
+#: built-in programs' libraries they lack.
+LEARNER_TUNING = 6

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from executors.engines.learner_parameters import SIMULATIONS, TEMPERATURE
+
 #: Players that need no model.
 BASELINES = ("random", "heuristic")
 #: Engines that can play a model. Each value is (argument, minimum, maximum) for the number in `ENGINE:NUMBER`.
 ENGINES: dict[str, tuple[str, float, float]] = {
-    "policy-only": ("temperature", 0.01, 100.0),
-    "gumbel-mcts": ("simulations", 1, 4096),
+    parameter.engine: (parameter.name, parameter.minimum, parameter.maximum) for parameter in (TEMPERATURE, SIMULATIONS)
 }
 
 

@@ -19,9 +19,11 @@ from pathlib import Path
 
 import numpy as np
 
+from executors.engines.learner_parameters import MATCH_OPENING_PLIES
 from executors.engines.names import BASELINES
 from executors.workloads import devices, games, players
-from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
+from executors.workloads._options import add_program_options
+from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run
 from executors.workloads.engines import Engine, Heuristic, sample
 from executors.workloads.equal_time import EQUAL_TIME, EqualTimeEngine, TimedEngine
 from executors.workloads.games.base import AnyGame, Array, State
@@ -31,7 +33,8 @@ OPENING_TRIES = 100
 #: Minimum number of move sequences from which openings are sampled. The jobs of a match run independently, and two jobs
 #: that pick the same opening would play nearly identical games.
 SEQUENCES = 1 << 20
-SAMPLE_GAMES, MAX_OPENING_PLIES = 32, 64
+SAMPLE_GAMES = 32
+MAX_OPENING_PLIES = int(MATCH_OPENING_PLIES.maximum)
 DRAW = -1
 
 
@@ -196,7 +199,6 @@ def parser() -> Arguments:
     arg_parser.add_argument(
         "--b", required=True, help="player B: a model file, random, heuristic, or heuristic weights"
     )
-    arg_parser.add_argument("--groups", type=whole(1, 100_000), default=50)
     arg_parser.add_argument(
         "--engine",
         type=_parse_engines,
@@ -205,14 +207,7 @@ def parser() -> Arguments:
         "give two comma-separated engines to set one for each player; "
         f"with {EQUAL_TIME},ENGINE, player A searches for as long per move as player B",
     )
-    arg_parser.add_argument(
-        "--opening-plies",
-        type=whole(0, MAX_OPENING_PLIES),
-        default=4,
-        help="minimum number of random opening plies; with --openspiel, at most a third of a typical game is used",
-    )
-    arg_parser.add_argument("--batch", type=whole(1, 65536), default=256, help="number of games played concurrently")
-    players.add_engine_arguments(arg_parser, simulations=16, temperature=0.25)
+    add_program_options(arg_parser, "evaluation")
     return arg_parser
 
 

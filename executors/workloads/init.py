@@ -5,26 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from executors.workloads import games
-from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
+from executors.workloads._options import add_program_options
+from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run
 from executors.workloads.nn import net
-from executors.workloads.nn.modelfile import LATEST_ARCHITECTURE, MAX_BLOCKS, MAX_CHANNELS, NetSpec
+from executors.workloads.nn.modelfile import NetSpec
 
 
 def parser() -> Arguments:
     """Build the command-line parser for the model initialization workload."""
     arg_parser = Arguments("init", "Create an untrained model from a random seed.")
     arg_parser.add_game()
-    arg_parser.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32)
-    arg_parser.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1)
-    arg_parser.add_argument(
-        "--lines", choices=("on", "off"), default="off", help="add input features for the lines through each cell"
-    )
-    arg_parser.add_argument(
-        "--architecture",
-        type=whole(1, LATEST_ARCHITECTURE),
-        default=1,
-        help="version of the network for an OpenSpiel game; 2 learns faster, but release 0.4.0 cannot read its models",
-    )
+    add_program_options(arg_parser, "init")
     return arg_parser
 
 

@@ -5,14 +5,17 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 
 from executors.engines import heuristic_weights
+from executors.engines.learner_parameters import ENGINE_PARAMETERS
 from executors.engines.names import BASELINES, parse_engine
 from executors.workloads import devices
-from executors.workloads.contract import WorkloadError, real, whole
+from executors.workloads._options import add_option
+from executors.workloads.contract import WorkloadError
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
 from executors.workloads.games.base import AnyGame, LineGame, State
 from executors.workloads.nn import modelfile
@@ -73,27 +76,9 @@ def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
 
 def add_engine_arguments(parser: argparse.ArgumentParser, *, simulations: int, temperature: float) -> None:
     """Add the command-line arguments that the ``engine`` function reads."""
-    parser.add_argument("--simulations", type=whole(1, 4096), default=simulations)
-    parser.add_argument(
-        "--temperature",
-        type=real(0.01, 100),
-        default=temperature,
-        help="sampling temperature of the policy-only engine",
-    )
-    parser.add_argument(
-        "--foresight",
-        choices=("on", "off"),
-        help="check each leaf of the search for an immediate win (default: off with --openspiel, otherwise on)",
-    )
-    parser.add_argument(
-        "--considered", type=whole(1, 1024), default=16, help="number of root actions considered by sequential halving"
-    )
-    parser.add_argument(
-        "--score-scale",
-        type=real(0.001, 100),
-        default=1.0,
-        help="weight of search scores relative to the policy logits",
-    )
+    defaults = {"simulations": simulations, "temperature": temperature}
+    for parameter in ENGINE_PARAMETERS:
+        add_option(parser, replace(parameter, default=defaults.get(parameter.name, parameter.default)))
 
 
 def engine(

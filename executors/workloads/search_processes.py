@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from executors.engines.learner_parameters import SEARCH_PROCESSES
 from executors.machine import cgroups
 from executors.workloads.contract import EXIT_FAILED, EXIT_OK, StopSignal
 from executors.workloads.evaluator import Network
@@ -28,7 +29,7 @@ from executors.workloads.shared_network import (
 )
 
 SEARCH_MODULE = "executors.workloads.selfplay_process"
-MAX_PROCESSES = 32
+MAX_PROCESSES = int(SEARCH_PROCESSES.maximum)
 #: From this number of cores, the process that owns the network gets a core of its own. With fewer search processes, it
 #: would leave most of that core idle.
 INFERENCE_CORE_FROM = 5

@@ -16,6 +16,7 @@ import numpy as np
 from executors.engines.names import BASELINES
 from executors.storage.durable_files import write_atomically
 from executors.workloads import devices, games, players, search_processes, shards
+from executors.workloads._options import add_program_options
 from executors.workloads.contract import (
     EXIT_OK,
     Arguments,
@@ -138,7 +139,6 @@ def parser() -> Arguments:
     """Build the command-line parser for the self-play workload."""
     arg_parser = Arguments("selfplay", "Generate self-play games and write them as training data.")
     arg_parser.add_game()
-    arg_parser.add_argument("--games", type=whole(1, 1_000_000), default=256)
     arg_parser.add_argument(
         "--engine",
         choices=(*NAMES, MIXED, DIVERSE),
@@ -155,25 +155,7 @@ def parser() -> Arguments:
     arg_parser.add_argument(
         "--blocks", type=whole(0, MAX_BLOCKS), default=1, help="number of residual blocks; ignored with --model"
     )
-    arg_parser.add_argument(
-        "--batch", type=whole(1, 8192), default=64, help="number of games that each search process plays concurrently"
-    )
-    arg_parser.add_argument(
-        "--processes",
-        type=whole(1, search_processes.MAX_PROCESSES),
-        help="number of search processes, which share one network "
-        "(default: on a GPU, enough to use the job's CPU slots; otherwise 1)",
-    )
-    arg_parser.add_argument(
-        "--opening-plies", type=whole(0, 64), default=4, help="maximum number of random opening plies"
-    )
-    arg_parser.add_argument(
-        "--shard-games",
-        type=whole(1),
-        default=1024,
-        help="minimum number of games in each shard except the last of a search process",
-    )
-    players.add_engine_arguments(arg_parser, simulations=32, temperature=1.0)
+    add_program_options(arg_parser, "selfplay")
     return arg_parser
 
 

@@ -21,6 +21,7 @@ from torch import Tensor
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
+from executors.workloads._options import add_program_options
 from executors.workloads._training_log import TrainingLog, format_metrics
 from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
     EXIT_OK,
@@ -258,20 +259,7 @@ def parser() -> Arguments:
     arg_parser.add_argument(
         "--blocks", type=whole(0, MAX_BLOCKS), default=1, help="number of residual blocks; ignored with --init"
     )
-    duration_group = arg_parser.add_mutually_exclusive_group()
-    duration_group.add_argument("--steps", type=whole(1, 100_000_000))
-    duration_group.add_argument("--epochs", type=whole(1, 100_000), help="number of passes over the data (default: 2)")
-    arg_parser.add_argument("--batch-size", type=whole(1, 65536), default=256)
-    arg_parser.add_argument("--learning-rate", type=real(1e-8, 1), default=2e-3)
-    # All positions of a game share one outcome, so the score head overfits with less weight decay or a higher value
-    # weight.
-    arg_parser.add_argument("--weight-decay", type=real(0, 1), default=0.2)
-    arg_parser.add_argument("--value-weight", type=real(0, 100), default=0.5)
-    arg_parser.add_argument(
-        "--policy-temperature", type=real(1, 100), default=1.0, help="values above 1 soften the policy targets"
-    )
-    arg_parser.add_argument("--validation-share", type=real(0, 0.9), default=0.05)
-    arg_parser.add_argument("--checkpoint-steps", type=whole(1), default=500)
+    add_program_options(arg_parser, "training", exclusive=("steps", "epochs"))
     return arg_parser
 
 

@@ -14,17 +14,17 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
+from executors.engines.learner_parameters import WORKLOADS
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.feature_levels import LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import LEARNER_TUNING, LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training, count_games_per_group
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from statemachine.versioned_structs import convert_to_feature_level
 
-WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
 #: GPU memory per training job in the fleet profile: one batch of activations, 20 % for gradients, and 1 GiB for CUDA.
@@ -32,6 +32,8 @@ TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
 #: Main memory per training job on a GPU. It fits a machine with "16 GB", which reports about 15.3 GiB, and leaves room
 #: for the node process. The training program limits its window to this reservation.
 TRAINING_RAM_BYTES = 14 << 30
+#: The trainer's parameters that the templates of release 0.5.0 lack, with the values that its program uses.
+TRAINER_TUNING_DEFAULTS = {"weight_decay": "0.2", "validation_share": "0.05"}
 
 
 def _build_workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
@@ -100,6 +102,8 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
     if level >= LINE_FEATURES:
         by_name["initial"] = add_template_parameters(by_name["initial"], lines="off")
         by_name["training"] = add_template_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
+    if level >= LEARNER_TUNING:
+        by_name["training"] = add_template_parameters(by_name["training"], **TRAINER_TUNING_DEFAULTS)
     return by_name
 
 

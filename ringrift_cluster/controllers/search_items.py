@@ -32,6 +32,8 @@ def evaluates_heuristic_weights(evaluation: AddWork) -> bool:
 
 def build_sample_evaluation(state: State, evaluation: AddWork, space: Sequence[Dimension]) -> AddWork:
     """Return the work item of an arbitrary candidate, which can be checked against its template."""
-    sample_values = {dimension.name: dimension.choices[0] if dimension.choices else "0" for dimension in space}
+    sample_values = {
+        dimension.name: dimension.choices[0] if dimension.choices else dimension.low for dimension in space
+    }
     params = build_candidate_evaluation_params(evaluation, sample_values)
     return apply_work_defaults(state, replace(evaluation, params=params))

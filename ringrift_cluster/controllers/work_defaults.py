@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
+from executors.engines.learner_parameters import describe_invalid_value
 from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import find_similar_names, known_names_hint
@@ -142,13 +143,15 @@ def explain_unsupported_engine(state: State, name: str, params: Mapping[str, str
     return f"template {name!r}: {reason}" if reason else ""
 
 
-def describe_invalid_stage_params(state: State, config: GameConfig) -> str:
-    """Describe the first obsolete parameter name or unsupported engine in a config's stages, or return ""."""
-    schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
+def describe_invalid_stage_params(state: State, config: GameConfig, previous: GameConfig | None = None) -> str:
+    """Describe the first obsolete name, unsupported engine or invalid value in a config's stages, or return "".
+
+    A value that `previous` already has is not checked, so that it does not prevent other changes of that config.
+    """
     for kind, stage in config.stages.items():
         template = state.template(stage.template)
-        scheduled_params = schedules.get(kind, {}).values()
-        for params in (stage.params, *scheduled_params):
+        previous_values = {item for params in _list_stage_params(previous, kind) for item in params.items()}
+        for params in _list_stage_params(config, kind):
             obsolete_names = params.keys() - rename_obsolete_params(template, params).keys()
             if obsolete_names:
                 old = min(obsolete_names)
@@ -156,9 +159,19 @@ def describe_invalid_stage_params(state: State, config: GameConfig) -> str:
                     f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
                 )
             reason = explain_unsupported_engine(state, stage.template, params)
+            if template is not None and not reason:
+                reason = describe_invalid_value(template.argv, dict(params.items() - previous_values))
             if reason:
                 return f"{kind}: {reason}"
     return ""
+
+
+def _list_stage_params(config: GameConfig | None, kind: str) -> list[dict[str, str]]:
+    """Return the parameters of a stage, followed by those of each entry of its schedule."""
+    if config is None or kind not in config.stages:
+        return []
+    schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
+    return [config.stages[kind].params, *schedules.get(kind, {}).values()]
 
 
 def list_templates_supporting_engine(state: State, engine: str, template: str) -> list[str]:

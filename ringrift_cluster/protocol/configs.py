@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct
@@ -40,6 +40,14 @@ def match_parameter_paths(name: str, paths: Iterable[str]) -> list[str]:
     return matches
 
 
+def prefer_selfplay_parameter(paths: list[str], built_in_paths: Container[str]) -> list[str]:
+    """Of a built-in parameter that self-play and the gate share, keep the path of self-play."""
+    is_shared = sorted(path.partition(".")[0] for path in paths) == ["gate", "selfplay"]
+    if is_shared and all(path in built_in_paths for path in paths):
+        return [path for path in paths if path.startswith("selfplay.")]
+    return paths
+
+
 class ConfigLimit(Struct, frozen=True):
     """A limit at which a config pauses itself. Amounts are generations, milliseconds or cents."""
 
@@ -74,6 +82,10 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     scheduled_text: str | None = None
     #: The current value of a size that the cluster adjusts, of which `value` is the initial value. Otherwise null.
     automatic_text: str | None = None
+    #: For a parameter of a built-in program, its meaning. Otherwise empty.
+    meaning: str = ""
+    #: For a parameter of a built-in program, a description of the values that it accepts. Otherwise empty.
+    allowed_values: str = ""
 
 
 class NetworkView(Struct, frozen=True):

@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 
+from executors.engines.learner_parameters import ARCHITECTURE, BLOCKS, CHANNELS
 from executors.workloads.contract import WorkloadError, read_bounded
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.games.boards import CONFIGS
@@ -22,8 +23,8 @@ from executors.workloads.games.boards import CONFIGS
 #: Format 2 adds the OpenSpiel game and the ONNX graph. Format 3 adds architecture 2 and the int8 graph. A model keeps
 #: the oldest format that can hold it, so that earlier releases can read it.
 FORMAT, OPENSPIEL_FORMAT, ARCHITECTURE_FORMAT = 1, 2, 3
-LATEST_ARCHITECTURE = 2
-MAX_CHANNELS, MAX_BLOCKS = 512, 64
+LATEST_ARCHITECTURE = int(ARCHITECTURE.maximum)
+MAX_CHANNELS, MAX_BLOCKS = int(CHANNELS.maximum), int(BLOCKS.maximum)
 STEM = 7  # Kernel size of the first convolution, which covers every line of four through the center cell.
 POLICY_MAPS, SCORE_MAPS, SCORE_HIDDEN = 16, 16, 32
 LANDING = 1  # Observation code of the cell where the column's next disc lands.

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import derive_seed_from_id, used_parameter_names
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import versions
+from ringrift_cluster.api.admission import learner_values, versions
+from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
@@ -41,7 +42,8 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     if 0 < body.gpu_hours < MIN_GPU_HOURS:
         text = f"gpu_hours must be at least {MIN_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
-    body = replace(body, changes=_expand_parameter_names(state, config, body.changes))
+    values_by_path = _expand_parameter_names(state, config, body.changes)
+    body = replace(body, changes=learner_values.complete_values(ConfigParameters(state, config), values_by_path))
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
     is_new = f"{body.parent}.{body.name}" not in state.branches
@@ -144,13 +146,16 @@ def _generate_run_names(name: str, runs: int) -> list[str]:
 
 
 def _expand_parameter_names(state: State, config: GameConfig, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Replace the name of a parameter that only one stage has by its full path, unless that path is given too."""
+    """Replace each short name by its full path, as `configs set` does, unless that path is given too."""
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
+    parameters = ConfigParameters(state, config)
     expanded_changes = {}
     for name, requested_value in changes.items():
-        full_paths = [] if name in value else _find_parameter_paths(state, value, name)
-        is_unambiguous = len(full_paths) == 1 and full_paths[0] not in changes
-        expanded_changes[full_paths[0] if is_unambiguous else name] = requested_value
+        stage_paths = _find_parameter_paths(state, value, name)
+        path = stage_paths[0] if len(stage_paths) == 1 else parameters.find_path(name)
+        if path is None or name in value or path in changes or path in expanded_changes:
+            path = name
+        expanded_changes[path] = requested_value
     return expanded_changes
 
 
@@ -196,7 +201,7 @@ def _validate_and_encode_setting_changes(state: State, config: GameConfig, body:
         unknown = min(unknown_templates)
         text = f"the setting template/{unknown} does not exist{known_names_hint(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
-    if error_message := work_defaults.describe_invalid_stage_params(state, changed):
+    if error_message := work_defaults.describe_invalid_stage_params(state, changed, config):
         raise Problem(Code.INVALID, error_message)
     return changes
 

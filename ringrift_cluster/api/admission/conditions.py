@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from executors.engines.learner_parameters import describe_invalid_value
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.versions import resolve_code_version
@@ -41,9 +42,11 @@ def build_condition_overrides(
     params = {name: param_to_string(value) for name, value in (body.params or {}).items()}
     for name in params:
         require_program_to_receive_parameter(state, template_name, name)
+    template = state.template(template_name)
+    if template is not None and (error := describe_invalid_value(template.argv, params)):
+        raise Problem(Code.INVALID, f"the parameter {error}")
     if not body.referee:
         return ConditionOverrides(params)
-    template = state.template(template_name)
     if are_players_run_by_play_stage(players):
         problem = "the nodes referee the games of players with @version"
     elif template is None or not template.project:

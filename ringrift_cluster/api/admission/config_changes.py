@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import config_limits, config_sizes
+from ringrift_cluster.api.admission import config_limits, config_sizes, learner_values
 from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
     is_job_parameter,
@@ -161,8 +161,9 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     """Apply values that are given by name. Raises Problem if one of them is unknown, ambiguous or invalid."""
     parameters = ConfigParameters(state, config)
     values_by_path: dict[str, Any] = {}
+    paths_by_name = {name: parameters.resolve_name(key, name) for name in values}
     for name, value in values.items():
-        path = parameters.resolve_name(key, name)
+        path = paths_by_name[name]
         if path in values_by_path:
             raise Problem(Code.INVALID, f"{path} is given twice; specify it once")
         is_list = isinstance(parameters.values.get(path), list) and isinstance(value, str) and not value.startswith("[")
@@ -170,6 +171,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     requested_paths = list(values_by_path)
     auto_paths = config_sizes.list_paths_set_to_auto(values_by_path)
     values_by_path = {path: value for path, value in values_by_path.items() if path not in auto_paths}
+    values_by_path = learner_values.complete_values(parameters, values_by_path)
     values_by_path |= config_sizes.choose_implied_values(state, key, config, values_by_path, auto_paths)
     data = _convert_to_plain_data(config)
     for path, value in values_by_path.items():
@@ -191,9 +193,10 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
         {stage.template for stage in entry.stages.values()} for entry in (config, new_config)
     )
     _require_templates(state, new_templates - old_templates)
-    if reason := work_defaults.describe_invalid_stage_params(state, new_config):
+    if reason := work_defaults.describe_invalid_stage_params(state, new_config, state.stored_configs.get(key)):
         raise Problem(Code.INVALID, reason)
-    old_texts, new_texts = parameters.texts, ConfigParameters(state, new_config).texts
+    new_parameters = ConfigParameters(state, new_config)
+    old_texts, new_texts = parameters.texts, new_parameters.texts
     changed_paths = [path for path, text in old_texts.items() if new_texts.get(path) != text]
     changes = [
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
@@ -201,6 +204,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     ]
     changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
     warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
+    warnings += learner_values.check_values_take_effect(new_parameters, paths_by_name)
     warnings += list_pacing_warnings(state, key, config, new_config)
     return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
 

@@ -7,11 +7,17 @@ from typing import Any
 
 import msgspec
 
+from executors.engines.learner_parameters import Parameter, find_declared_parameters
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import NODE_CODE
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
-from ringrift_cluster.protocol.configs import LIMIT_NAMES, match_parameter_paths, normalize_parameter_name
+from ringrift_cluster.protocol.configs import (
+    LIMIT_NAMES,
+    match_parameter_paths,
+    normalize_parameter_name,
+    prefer_selfplay_parameter,
+)
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object, list_stage_paths
 from ringrift_cluster.protocol.setting_units import format_setting_units
@@ -90,6 +96,8 @@ class ConfigParameters:
         data = msgspec.json.decode(settings_codec.encode_all_fields(config))
         #: Parameters that a template reads, but that have no value.
         self._unset_paths: list[str] = []
+        #: The declared parameters of the stages that run a built-in program, by field path.
+        self._declarations: dict[str, Parameter] = {}
         unused_prefixes: tuple[str, ...] = ("initial.", "selfplay.", "training.") if config.evaluation_only else ()
         stage_paths = list_stage_paths(config)
         for name, stage in config.stages.items():
@@ -113,6 +121,8 @@ class ConfigParameters:
         template = state.template(stage.template)
         used_names = templates.used_parameter_names(template) if template else set()
         defaults = template.defaults if template else {}
+        declarations = find_declared_parameters(template.argv) if template else {}
+        self._declarations |= {f"{path}.{PARAMS}.{key}": entry for key, entry in declarations.items()}
         reserved_names = _ITEM_PARAMETERS | _ITEM_PARAMETERS_BY_STAGE.get(name, frozenset())
         inherited = {key: value for key, value in defaults.items() if key in used_names and key not in NODE_CODE}
         params = inherited | stage.params
@@ -129,6 +139,16 @@ class ConfigParameters:
         """Return whether a template reads this parameter, although only a schedule can give it a value."""
         return path in self._unset_paths
 
+    def find_declaration(self, path: str) -> Parameter | None:
+        """Return the declaration of a built-in program's parameter, which may be an entry of a schedule."""
+        part, is_scheduled, _ = path.partition(".params_by_games.")
+        return self._declarations.get(f"{part}.stage.{PARAMS}.{path.rpartition('.')[2]}" if is_scheduled else path)
+
+    def find_path(self, name: str) -> str | None:
+        """Return the path that a name means, or None if there is not exactly one."""
+        matches = prefer_selfplay_parameter(self._find_matches(name), self._declarations)
+        return matches[0] if len(matches) == 1 else None
+
     def _find_matches(self, name: str) -> list[str]:
         """Return the paths that a name can mean."""
         if name in self.values:
@@ -141,10 +161,9 @@ class ConfigParameters:
 
     def resolve_name(self, key: str, name: str) -> str:
         """Return the path that a name means. Raises Problem with the candidates if there is not exactly one."""
-        matches = self._find_matches(name)
-        if len(matches) == 1:
-            return matches[0]
-        if matches:
+        if path := self.find_path(name):
+            return path
+        if matches := self._find_matches(name):
             candidates = ", ".join(map(self.find_shortest_name, matches))
             raise Problem(Code.INVALID, f"{name!r} is ambiguous in {key}; specify one of {candidates}")
         raise Problem(

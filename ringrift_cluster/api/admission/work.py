@@ -8,6 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
+from executors.engines.learner_parameters import describe_invalid_value
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
@@ -187,6 +188,8 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
         required_level = templates.get_feature_level_of_placeholder(later[0])
         return f"{subject} {format_feature_level_requirement(required_level, level)}"
+    if error := describe_invalid_value(template.argv, command.params):
+        return f"template {name!r}: {error}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)
 
 

@@ -98,8 +98,10 @@ def _build_view_with_parameters(state: State, name: str, extensions: ExtensionPa
             first_model_text=first_model_params.get(path),
             scheduled_text=scheduled_values.get(path),
             automatic_text=automatic_values.get(path),
+            meaning=declaration.meaning if declaration else "",
+            allowed_values=declaration.allowed_values if declaration else "",
         )
-        for path, value in values.items()
+        for (path, value), declaration in zip(values.items(), map(parameters.find_declaration, values), strict=True)
     ]
     return replace(view, parameters=entries)
 

@@ -9,6 +9,7 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Raw
 
+from executors.engines.learner_parameters import describe_invalid_value
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
@@ -145,6 +146,8 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         )
         if errors:
             raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
+        if reason := describe_invalid_value(decoded.argv, decoded.defaults):
+            raise Problem(Code.INVALID, f"setting {name}: the default of {reason}")
     if isinstance(decoded, st.Host):
         try:
             parse_host_address(decoded)
@@ -153,9 +156,14 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     warnings: list[str] = []
     if isinstance(decoded, GameConfig):
         config = decoded
-        if reason := await read_state(call, lambda state: work_defaults.describe_invalid_stage_params(state, config)):
+        key = name.partition("/")[2]
+
+        def describe_invalid_params(state: State) -> str:
+            return work_defaults.describe_invalid_stage_params(state, config, state.stored_configs.get(key))
+
+        if reason := await read_state(call, describe_invalid_params):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
-        warnings = await read_state(call, lambda state: list_config_warnings(state, name.partition("/")[2], config))
+        warnings = await read_state(call, lambda state: list_config_warnings(state, key, config))
         warnings += call.services.extensions.check_config(config)
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded

@@ -26,7 +26,13 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, format_limit, format_limits
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged, ConfigView, match_parameter_paths
+from ringrift_cluster.protocol.configs import (
+    LIMIT_NAMES,
+    ConfigChanged,
+    ConfigView,
+    match_parameter_paths,
+    prefer_selfplay_parameter,
+)
 from ringrift_cluster.protocol.overview import ConfigOverview
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.branches import INITIAL
@@ -82,6 +88,7 @@ def print_config_value(
     # An entry of a schedule needs its full path, as in `configs set`.
     unscheduled_paths = (path for path in parameters if ".params_by_games." not in path)
     paths = [name] if name in parameters else match_parameter_paths(name, unscheduled_paths)
+    paths = prefer_selfplay_parameter(paths, {path for path, entry in parameters.items() if entry.meaning})
     if not paths:
         suggestions = known_names_hint(name, [parameter.name for parameter in view.parameters])
         raise fail(f"{config} has no parameter {name!r}{suggestions}.", EXIT_NOT_FOUND)

@@ -44,6 +44,10 @@ def pause_config(
     if not limits:
         call.emit(call.client.config_pause(config, reason, by=by), _format_pause)
         return
+    if any(amount.strip() == "0" for amount in limits.values()):
+        raise fail(
+            "a limit cannot be 0; omit the option to pause now, or specify `none` to remove the limit.", EXIT_USAGE
+        )
     if reason:
         raise fail("--reason applies only to an immediate pause; a limit is recorded as its own reason.", EXIT_USAGE)
     call.emit(call.client.config_set(config, limits, by=by), _format_new_limits)

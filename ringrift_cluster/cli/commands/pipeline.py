@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated
@@ -104,15 +104,24 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
         parameter for parameter in view.parameters if call.wide or _is_shown_by_default(parameter, played_config)
     ]
     parameters.sort(key=lambda parameter: not parameter.is_job_parameter)
-    yield Table(
-        ["parameter", "value", "path"],
-        ([entry.name, format_parameter_value(entry), entry.path] for entry in parameters),
-    )
+    yield _build_parameter_table(parameters)
     if not view.parent:
         yield ""
         yield f"change a value with `ringrift-node configs set {view.config} NAME=VALUE`"
     if len(parameters) < len(view.parameters):
         yield f"-o wide lists all {len(view.parameters)} parameters"
+
+
+def _build_parameter_table(parameters: Sequence[ConfigParameter]) -> Table:
+    """List the parameters. The first sentence of a built-in parameter's meaning is more useful than its path."""
+    if not any(entry.meaning for entry in parameters):
+        rows = ([entry.name, format_parameter_value(entry), entry.path] for entry in parameters)
+        return Table(["parameter", "value", "path"], rows)
+    rows = (
+        [entry.name, format_parameter_value(entry), entry.meaning.partition(".")[0], entry.allowed_values, entry.path]
+        for entry in parameters
+    )
+    return Table(["parameter", "value", "meaning", "+allowed", "+path"], rows)
 
 
 def _find_played_config(view: ConfigView) -> str:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from msgspec.structs import replace
 
+from executors.engines.learner_parameters import BLOCKS, CHANNELS, SIMULATIONS, Parameter
 from executors.game_rules import openspiel_rules, python_games
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
@@ -22,12 +23,19 @@ from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
-from ringrift_cluster.protocol.configs import ConfigChanged
+from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
+
+#: The parameters that `configs create` also has as options.
+_SIZES_BY_PATH = {
+    "initial.params.channels": CHANNELS,
+    "initial.params.blocks": BLOCKS,
+    "selfplay.stage.params.simulations": SIMULATIONS,
+}
 
 
 class CreatedGame(msgspec.Struct, frozen=True):
@@ -48,6 +56,10 @@ class CreatedGame(msgspec.Struct, frozen=True):
     module: game_module.GameModuleSummary | None = None
 
 
+def _get_range(parameter: Parameter) -> dict[str, Any]:
+    return {"min": int(parameter.minimum), "max": int(parameter.maximum)}
+
+
 def create_config(
     call: CliContext,
     name: Annotated[str, Argument(help="Name of the new config, such as hex7.")],
@@ -66,13 +78,14 @@ def create_config(
     ] = None,
     gpu: Annotated[bool, Option("--gpu", help="Run the jobs on GPUs, with a larger network and search.")] = False,
     channels: Annotated[
-        int | None, Option(help="Width of the network. Default: 32, or 96 with --gpu.", min=1, max=512)
+        int | None, Option(help="Width of the network. Default: 32, or 96 with --gpu.", **_get_range(CHANNELS))
     ] = None,
     blocks: Annotated[
-        int | None, Option(help="Number of residual blocks. Default: 3, or 8 with --gpu.", min=0, max=64)
+        int | None, Option(help="Number of residual blocks. Default: 3, or 8 with --gpu.", **_get_range(BLOCKS))
     ] = None,
     simulations: Annotated[
-        int | None, Option(help="Simulations per self-play move. Default: 8, or 64 with --gpu.", min=1, max=4096)
+        int | None,
+        Option(help="Simulations per self-play move. Default: 8, or 64 with --gpu.", **_get_range(SIMULATIONS)),
     ] = None,
     by: By = "cli",
 ) -> None:
@@ -88,6 +101,8 @@ def create_config(
     new_values = parse_assignments(values or ())
     sizes = {"channels": channels, "blocks": blocks, "simulations": simulations}
     given_sizes = {field: value for field, value in sizes.items() if value is not None}
+    if openspiel is not None:
+        given_sizes, new_values = _move_sizes_out_of_values(given_sizes, new_values)
     if module is not None:
         if openspiel is None or copy_of is not None:
             raise fail("--module requires --openspiel with the game's name, and excludes --from.", EXIT_USAGE)
@@ -104,6 +119,21 @@ def create_config(
         raise fail(f"--{next(iter(given_sizes), 'gpu')} requires --openspiel; use NAME=VALUE instead.", EXIT_USAGE)
     else:
         copy_config(call, copy_of, name, values, by)
+
+
+def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> tuple[dict[str, int], dict[str, str]]:
+    """Treat a value such as `channels=64` like its option, because other defaults are derived from these sizes."""
+    all_sizes, other_values = dict(sizes), {}
+    for name, text in values.items():
+        paths = match_parameter_paths(name, _SIZES_BY_PATH)
+        parameter = _SIZES_BY_PATH[paths[0]] if paths else None
+        if parameter is None or not parameter.accepts(parameter.normalize(text)):
+            other_values[name] = text  # The cluster refuses an invalid value with its range.
+        elif parameter.name in all_sizes:
+            raise fail(f"{parameter.name} is given twice; specify it once.", EXIT_USAGE)
+        else:
+            all_sizes[parameter.name] = int(parameter.normalize(text))
+    return all_sizes, other_values
 
 
 def _create_openspiel_config(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from executors.engines.learner_parameters import WORKLOADS
 from executors.engines.names import MODULE_VARIABLE
-from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL, build_openspiel_job_templates
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from executors.engines.learner_parameters import CONSIDERED, derive_considered_actions
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
+    TRAINER_TUNING_DEFAULTS,
     TRAINING_RAM_BYTES,
     PipelineHyperparameters,
     add_template_parameters,
     build_builtin_game_config,
     builtin_job_templates,
 )
-from statemachine.feature_levels import INDEPENDENT_STAGES, OPENSPIEL_ARCHITECTURES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import (
+    INDEPENDENT_STAGES,
+    LEARNER_TUNING,
+    OPENSPIEL_ARCHITECTURES,
+    OPENSPIEL_GAMES,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from statemachine.settings.game_configs import GameConfig, Stage, count_games_per_group
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -40,13 +48,15 @@ def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[
         f"{OPENSPIEL}-{name}": add_missing_parameters(
             f"{OPENSPIEL}-{name}", replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}")), level
         )
-        for name, template in builtin_job_templates(nice=5).items()
+        for name, template in builtin_job_templates(nice=5, level=max(level, OPENSPIEL_GAMES)).items()
     }
 
 
 def add_missing_parameters(name: str, template: Template, level: int) -> Template:
     """Return a template with the parameters that new configs need. Their defaults change nothing for other configs."""
     defaults = _NEWER_PARAMETERS.get(name, {}) if level >= OPENSPIEL_ARCHITECTURES else {}
+    if level >= LEARNER_TUNING and name == f"{OPENSPIEL}-training":
+        defaults = TRAINER_TUNING_DEFAULTS
     missing = {parameter: value for parameter, value in defaults.items() if parameter not in template.defaults}
     return add_template_parameters(template, **missing)
 
@@ -70,7 +80,7 @@ def build_openspiel_game_config(
         gate = replace(config.gate, watch_games=2 * sizes.floor_games, rating_games=2 * sizes.floor_games)
         config = replace(config, gate=gate)
     if level >= OPENSPIEL_ARCHITECTURES:
-        config = _use_second_architecture(config, sizes, gpu=gpu)
+        config = _use_second_architecture(config, sizes, gpu=gpu, level=level)
     if level < INDEPENDENT_STAGES:
         selfplay = replace(config.selfplay, played_by="champion")
         config = replace(config, selfplay=selfplay, training=replace(config.training, pacing="lockstep"))
@@ -82,15 +92,17 @@ def build_openspiel_game_config(
     )
 
 
-def _use_second_architecture(config: GameConfig, sizes: PipelineHyperparameters, *, gpu: bool) -> GameConfig:
+def _use_second_architecture(
+    config: GameConfig, sizes: PipelineHyperparameters, *, gpu: bool, level: int
+) -> GameConfig:
     config = replace(config, initial=replace(config.initial, params={**config.initial.params, "architecture": "2"}))
     stage = config.selfplay.stage
+    considered = derive_considered_actions(sizes.simulations)
+    if not gpu or (level >= LEARNER_TUNING and considered != CONSIDERED.default):
+        stage = replace(stage, params={**stage.params, CONSIDERED.name: str(considered)})
     if gpu:
         stage = replace(stage, needs=replace(stage.needs or Needs(), cpu_slots=GPU_SELFPLAY_CORES))
         return replace(config, selfplay=replace(config.selfplay, stage=stage))
-    # With as many root actions as simulations, the search would look only one move ahead.
-    considered = min(max(sizes.simulations // 2, 4), 16)
-    stage = replace(stage, params={**stage.params, "considered": str(considered)})
     gate = replace(config.gate, watch_games=sizes.floor_games, rating_games=sizes.floor_games)
     return replace(config, selfplay=replace(config.selfplay, stage=stage), gate=gate)
 

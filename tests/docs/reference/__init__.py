@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.docs.reference import client, commands, monitoring, project_file, rest_api, settings
+from tests.docs.reference import client, commands, learner, monitoring, project_file, rest_api, settings
 
 DIRECTORY = Path(__file__).resolve().parents[3] / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -16,6 +16,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "node-configuration.md": settings.node_page,
     "cluster-settings.md": settings.cluster_page,
     "ringrift-toml.md": project_file.page,
+    "learner-parameters.md": learner.page,
     "rest-api.md": rest_api.page,
     "python-client.md": client.page,
     "metrics.md": monitoring.metrics_page,

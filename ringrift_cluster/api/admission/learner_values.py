@@ -1,0 +1,69 @@
+"""Applies the declarations of the built-in programs to the values that a request sets in a config."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from executors.engines.learner_parameters import (
+    CONSIDERED,
+    GUMBEL_MCTS,
+    POLICY_ONLY,
+    SIMULATIONS,
+    derive_considered_actions,
+)
+from ringrift_cluster.api.admission.config_parameters import ConfigParameters
+from ringrift_cluster.protocol.base import param_to_string
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.errors import Code
+
+_SELFPLAY_PARAMS = "selfplay.stage.params"
+_SIMULATIONS_PATH, _CONSIDERED_PATH = (f"{_SELFPLAY_PARAMS}.{entry.name}" for entry in (SIMULATIONS, CONSIDERED))
+
+
+def complete_values(parameters: ConfigParameters, values_by_path: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values as the built-in programs spell them, together with the values that depend on them."""
+    values = dict(values_by_path)
+    for path, value in values_by_path.items():
+        declaration = parameters.find_declaration(path)
+        if declaration is not None and isinstance(value, str | int | float):
+            values[path] = declaration.normalize(param_to_string(value))
+    return values | _derive_considered_value(parameters, values)
+
+
+def _derive_considered_value(parameters: ConfigParameters, values: Mapping[str, Any]) -> dict[str, str]:
+    """Let `considered` follow a change of `simulations`, unless it differs from the usual value."""
+    is_declared = all(map(parameters.find_declaration, (_SIMULATIONS_PATH, _CONSIDERED_PATH)))
+    if not is_declared or _CONSIDERED_PATH in values or _SIMULATIONS_PATH not in values:
+        return {}
+    texts = [str(parameters.values.get(_SIMULATIONS_PATH)), str(values[_SIMULATIONS_PATH])]
+    if not all(map(SIMULATIONS.accepts, texts)):
+        return {}
+    old_value, new_value = (str(derive_considered_actions(int(text))) for text in texts)
+    has_usual_value = parameters.values.get(_CONSIDERED_PATH) == old_value
+    return {_CONSIDERED_PATH: new_value} if has_usual_value and new_value != old_value else {}
+
+
+def check_values_take_effect(changed: ConfigParameters, paths_by_name: Mapping[str, str]) -> list[str]:
+    """Return a warning for each value that the engine of its stage does not read. `changed` has the new values.
+
+    Raises Problem if such a value was given by its bare name, because the user then probably means something else.
+    """
+    warnings = []
+    for name, path in paths_by_name.items():
+        declaration = changed.find_declaration(path)
+        stage = path.partition(".")[0]
+        engine = changed.values.get(f"{stage}.stage.params.engine")
+        if declaration is None or declaration.engine in ("", engine) or engine not in (GUMBEL_MCTS, POLICY_ONLY):
+            continue
+        qualified_name = f"{stage}.{path.rpartition('.')[2]}"
+        problem = f"{qualified_name} applies only to the engine {declaration.engine}, but {stage}.engine is {engine}"
+        if "." in name:
+            warnings.append(problem)
+            continue
+        raise Problem(
+            Code.INVALID,
+            f"{name} would have no effect: {problem}; write {qualified_name} to set it anyway. "
+            "To vary the games of self-play, raise selfplay.opening_plies",
+        )
+    return warnings
