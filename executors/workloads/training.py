@@ -9,10 +9,10 @@ import json
 import math
 import pickle
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import torch
@@ -61,6 +61,9 @@ REVIVED_BY = 256  # Number of positions sampled to detect dead units.
 #: Steps between two reads of the losses. Each read makes this process wait until a GPU has finished its work.
 READ_LOSSES_EVERY = 20
 EXAMINED = 1024  # Number of positions used to compute diagnostics after training.
+_INT8 = "its int8 graph, so it plays more slowly on CPUs"
+
+_T = TypeVar("_T")
 
 
 class Trainer:
@@ -242,6 +245,15 @@ def _quantize_on_window(game: AnyGame, window: Window, graph: bytes) -> bytes:
     return quantization.quantize_graph(game, graph, observations, legal[:, :-1])
 
 
+def _run_optional_step(subject: str, fallback: _T, step: Callable[..., _T], *arguments: object) -> _T:
+    """Return the result of a step after training, or `fallback` if the step fails, so that the model is not lost."""
+    try:
+        return step(*arguments)
+    except Exception as error:  # noqa: BLE001 - a library can fail in any way
+        print(f"Warning: the model was saved without {subject}: {type(error).__name__}: {error}", file=sys.stderr)
+        return fallback
+
+
 def parser() -> Arguments:
     """Build the command-line parser for the training workload."""
     arg_parser = Arguments("training", "Train a network on self-play data.")
@@ -320,11 +332,12 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     group.leave()
     if not group.is_primary:
         return EXIT_OK
-    net.save(job.out / "model.pt", network, previous_steps + steps, partial(_quantize_on_window, game, window))
+    quantize = partial(_quantize_on_window, game, window)
+    net.save(job.out / "model.pt", network, previous_steps + steps, partial(_run_optional_step, _INT8, b"", quantize))
     metrics = {
         **trainer.metrics,
-        **validate(network, window),
-        **condition(network, window),
+        **_run_optional_step("the validation losses", {}, validate, network, window),
+        **_run_optional_step("the diagnostics", {}, condition, network, window),
         "positions": str(len(window)),
         "device": selected_device.name,
     }

@@ -64,9 +64,10 @@ def _quantize_residual_blocks(graph: bytes, observations: Array) -> bytes:
     logging.disable(logging.WARNING)
     try:
         with tempfile.TemporaryDirectory() as directory:
-            path = Path(directory) / "int8.onnx"
+            float_path, path = Path(directory) / "float.onnx", Path(directory) / "int8.onnx"
+            float_path.write_bytes(graph)  # ONNX Runtime 1.20 cannot quantize a model that is passed in memory.
             quantization.quantize_static(
-                model,
+                float_path,
                 path,
                 Reader(),
                 op_types_to_quantize=["Conv", "Add", "Relu"],

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import json
 import math
 import re
 import signal
@@ -296,3 +297,31 @@ def test_a_kernel_without_a_gradient_stays_as_it_is() -> None:
     kernel = torch.ones(4, 4, 3, 3, requires_grad=True)
     Optimizer([kernel], [kernel], weight_decay=0.1).step(0.01, clip=1.0)
     assert torch.allclose(kernel, torch.ones(4, 4, 3, 3))
+
+
+@pytest.mark.parametrize(
+    ("step", "lost_metric"),
+    [
+        ("executors.workloads.nn.quantization.quantize_graph", ""),
+        ("executors.workloads.training.validate", "validation_policy_loss"),
+        ("executors.workloads.training.condition", "policy_entropy"),
+    ],
+)
+def test_a_failed_optional_step_does_not_cost_the_model(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], step: str, lost_metric: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise RuntimeError("a library has failed")
+
+    words = ["--config", "ttt", "--openspiel", "tic_tac_toe", "--job-dir"]
+    game, first_model = games.load("ttt", "tic_tac_toe"), tmp_path / "first.pt"
+    net.save(first_model, net.untrained(game, NetSpec.of(game, 8, 1, architecture=2), 1), 0)
+    assert selfplay.main([*words, str(tmp_path / "games"), "--games", "60"], StopSignal()) == EXIT_OK
+    inputs = ["--data", str(tmp_path / "games/out/games-00000.npz"), "--init", str(first_model)]
+    monkeypatch.setattr(step, fail)
+    options = ["--steps", "5", "--validation-share", "0.3"]
+    assert training.main([*words, str(tmp_path), *inputs, *options], StopSignal()) == EXIT_OK
+    assert net.load(tmp_path / "out" / "model.pt", game)[1] == 5
+    assert "a library has failed" in capsys.readouterr().err
+    metrics = json.loads((tmp_path / "result.json").read_text())["metrics"]
+    assert {"validation_policy_loss", "policy_entropy"} - metrics.keys() == {lost_metric} - {""}
