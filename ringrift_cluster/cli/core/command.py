@@ -218,7 +218,8 @@ class Group(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in definition order, which puts the most used commands first."""
-        return [*(name for name in self.commands if name not in self.loaders), *self.loaders]
+        defined_names = [name for name in self.commands if name not in self.loaders]
+        return [*defined_names, *filter(self.find_command, self.loaders)]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         command = self.find_command(cmd_name)
