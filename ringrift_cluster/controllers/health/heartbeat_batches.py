@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
@@ -94,17 +95,9 @@ class HeartbeatCollector:
         else:
             # Counts are cumulative, so the newer heartbeat replaces the older one. Omitted fields keep their old
             # values.
-            merged = Beat(
-                beat.peer,
-                beat.incarnation,
-                beat.facts or pending.beat.facts,
-                beat.progress or pending.beat.progress,
-                beat.load or pending.beat.load,
-                pending.beat.programs if beat.programs is None else beat.programs,
-                pending.beat.idle_gpus if beat.idle_gpus is None else beat.idle_gpus,
-                pending.beat.gpu_sharing if beat.gpu_sharing is None else beat.gpu_sharing,
-            )
-            pending.beat = merged
+            sent_fields = {name: value for name, value in asdict(beat).items() if value is not None}
+            sent_fields["progress"] = beat.progress or pending.beat.progress
+            pending.beat = replace(pending.beat, **sent_fields)
             pending.acknowledgements.append(future)
         self._wake.set()
         return await future

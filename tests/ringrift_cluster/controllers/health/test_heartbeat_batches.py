@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 
 import pytest
+from msgspec.structs import astuple
 
 from ringrift_cluster.controllers.health.heartbeat_batches import STALE_S, HeartbeatCollector
 from statemachine.commands import decode_command
@@ -14,7 +15,7 @@ from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.errors import Code, Refused
 from statemachine.replica import NoLeader
-from statemachine.types import Beat, Gpu, JobProgress, PeerFacts
+from statemachine.types import Beat, Gpu, JobProgress, MachineLoad, NotReadyCode, PeerFacts
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -65,6 +66,19 @@ async def test_a_newer_beat_of_one_peer_replaces_the_one_that_waits_and_answers_
     (beat,) = command.beats
     assert beat.facts == facts, "the facts of the older beat are not lost"
     assert beat.progress[0].counts == {"games": 5}
+
+
+async def test_a_newer_beat_keeps_every_field_that_it_omits() -> None:
+    replica = await joined("a")
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
+    progress = (JobProgress("j", 1, {"games": 5}),)
+    full_beat = Beat("a", 1, PeerFacts(), progress, MachineLoad(1, 1), {}, (), {}, NotReadyCode.PREEMPTED, ("torch",))
+    assert None not in astuple(full_beat), "give each field of a heartbeat a value"
+    acknowledgements = [asyncio.create_task(collector.record(beat)) for beat in (full_beat, Beat("a", 1))]
+    await asyncio.sleep(0)
+    async with running(collector):
+        await asyncio.gather(*acknowledgements)
+    assert [decode_command(data) for data in replica.proposed] == [RecordHeartbeats((full_beat,))]
 
 
 @pytest.mark.parametrize(
