@@ -15,7 +15,7 @@ from executors.engines.learner_parameters import ENGINE_PARAMETERS
 from executors.engines.names import BASELINES, parse_engine
 from executors.workloads import devices
 from executors.workloads._options import add_option
-from executors.workloads.contract import WorkloadError
+from executors.workloads.contract import WorkloadError, real, whole  # noqa: F401 - 0.3.0 exported them
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
 from executors.workloads.games.base import AnyGame, LineGame, State
 from executors.workloads.nn import modelfile

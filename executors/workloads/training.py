@@ -334,10 +334,11 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         return EXIT_OK
     quantize = partial(_quantize_on_window, game, window)
     net.save(job.out / "model.pt", network, previous_steps + steps, partial(_run_optional_step, _INT8, b"", quantize))
+    no_metrics: dict[str, str] = {}
     metrics = {
         **trainer.metrics,
-        **_run_optional_step("the validation losses", {}, validate, network, window),
-        **_run_optional_step("the diagnostics", {}, condition, network, window),
+        **_run_optional_step("the validation losses", no_metrics, validate, network, window),
+        **_run_optional_step("the diagnostics", no_metrics, condition, network, window),
         "positions": str(len(window)),
         "device": selected_device.name,
     }
