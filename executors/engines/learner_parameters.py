@@ -284,6 +284,10 @@ def derive_considered_actions(simulations: int) -> int:
     return min(max(simulations // 2, 4), 16)
 
 
+def _split_option(word: str) -> list[str]:
+    return word.split("=", 1) if word.startswith("--") else [word]
+
+
 @lru_cache(1024)
 def find_declared_parameters(argv: tuple[str, ...]) -> Mapping[str, Parameter]:
     """Return the parameters that a template's command passes to a built-in program, by the name of the placeholder."""
@@ -291,7 +295,7 @@ def find_declared_parameters(argv: tuple[str, ...]) -> Mapping[str, Parameter]:
     if program is None:
         return {}
     parameters_by_option = {parameter.option: parameter for parameter in PROGRAMS[program]}
-    words = [part for word in argv for part in (word.split("=", 1) if word.startswith("--") else (word,))]
+    words = [part for word in argv for part in _split_option(word)]
     return {
         value[1:-1]: parameters_by_option[option]
         for option, value in pairwise(words)

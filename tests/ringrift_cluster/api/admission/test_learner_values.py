@@ -1,0 +1,149 @@
+"""Every command checks and resolves the parameters of the built-in programs in the same way."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from executors.game_rules.trial_reports import TrialReport
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.extensions.learner import game_trials
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.peers import JoinPeer, RecordHeartbeats
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.settings.game_configs import GameConfig
+from statemachine.types import Beat, PeerFacts
+from tests.ringrift_cluster.cli.calls import runner
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import serve_app
+
+HEX = ("--openspiel", "hex(board_size=3)")
+
+
+class Cluster:
+    def __init__(self, voter: FakeVoter, url: str) -> None:
+        self.voter = voter
+        self._url = url
+
+    def run(self, *words: str) -> Any:
+        result = runner.invoke(app, [*words, "--json"], env={"RINGRIFT_API": self._url})
+        assert result.exit_code == 0, f"{result.output} {result.exception}"
+        return json.loads(result.stdout)
+
+    def expect_refusal(self, *words: str) -> str:
+        state = self.voter.machine.state
+        before = (dict(state.settings), len(state.work), len(state.branches), len(state.plans))
+        result = runner.invoke(app, list(words), env={"RINGRIFT_API": self._url})
+        assert result.exit_code in (EXIT_REFUSED, EXIT_USAGE), f"{result.output} {result.exception}"
+        assert (dict(state.settings), len(state.work), len(state.branches), len(state.plans)) == before
+        return result.output
+
+    def get_config(self, name: str = "hex") -> GameConfig:
+        return self.voter.machine.state.configs()[name]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(game_trials, "read_openspiel_board", lambda rules: TrialReport())  # It starts a process.
+    voter = FakeVoter("a", tmp_path)
+    facts = PeerFacts(cpu_slots=2, ram_bytes=32 << 30, feature_level=SUPPORTED_FEATURE_LEVEL)
+    voter.commit_commands(JoinPeer("worker", 1, "boot", "follower", "http://127.0.0.1:1", facts))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+        made = Cluster(voter, url)
+        made.run("configs", "create", "hex", *HEX)
+        yield made
+
+
+def test_every_command_refuses_a_value_that_the_program_would_refuse(cluster: Cluster) -> None:
+    for text in ("0", "-8", "10000", "8.5", "many", ""):
+        assert "4,096" in cluster.expect_refusal("configs", "set", "hex", f"selfplay.simulations={text}")
+    for text in ("nan", "-0.1", ""):
+        cluster.expect_refusal("configs", "set", "hex", f"learning_rate={text}")
+    commands = (
+        "configs create other --openspiel hex simulations=0",
+        "configs copy hex other simulations=0",
+        "branch start hex deep channels=16 simulations=0",
+        "settings change config/hex selfplay.stage.params.simulations=0",
+        "settings change template/openspiel-selfplay defaults.simulations=0",
+        "work add selfplay --config hex --template openspiel-selfplay --param simulations=0 --param openspiel=hex",
+        "tests start hex random heuristic --param simulations=0",
+    )
+    for command in commands:
+        assert "4,096" in cluster.expect_refusal(*command.split()), command
+
+
+def test_another_spelling_of_a_number_is_stored_as_the_program_reads_it(cluster: Cluster) -> None:
+    cluster.run("configs", "set", "hex", "selfplay.simulations=1e3", "batch_size=32.0", "weight_decay=0,1")
+    config = cluster.get_config()
+    assert config.selfplay.stage.params["simulations"] == "1000"
+    assert (config.training.stage.params["batch_size"], config.training.stage.params["weight_decay"]) == ("32", "0.1")
+
+
+def test_an_invalid_value_of_an_earlier_release_does_not_prevent_other_changes(cluster: Cluster) -> None:
+    stored = cluster.voter.machine.state.settings["config/hex"].value
+    cluster.voter.commit_commands(ChangeSetting("config/hex", stored.replace('"simulations":"8"', '"simulations":"0"')))
+    cluster.run("configs", "set", "hex", "weight=5")
+    assert (cluster.get_config().weight, cluster.get_config().selfplay.stage.params["simulations"]) == (5, "0")
+
+
+@pytest.mark.parametrize("options", [(), ("--gpu",)])
+@pytest.mark.parametrize("simulations", ["12", "32"])
+def test_simulations_gives_the_same_search_in_every_command(
+    cluster: Cluster, options: tuple[str, ...], simulations: str
+) -> None:
+    cluster.run("configs", "create", "option", *HEX, *options, "--simulations", simulations)
+    cluster.run("configs", "create", "value", *HEX, *options, f"simulations={simulations}")
+    cluster.run("configs", "create", "later", *HEX, *options)
+    cluster.run("branch", "start", "later", "b", "channels=16", f"simulations={simulations}")
+    branch_params = cluster.get_config("later.b").selfplay.stage.params
+    cluster.run("configs", "set", "later", f"simulations={simulations}")
+    expected = {"simulations": simulations, "considered": str(int(simulations) // 2)}
+    for name in ("option", "value", "later"):
+        assert {key: cluster.run("configs", "get", name, key)["value"] for key in expected} == expected
+    assert {key: branch_params.get(key, "16") for key in expected} == expected
+    assert cluster.get_config("option") == cluster.get_config("value")
+
+
+def test_a_value_that_a_user_has_chosen_does_not_follow_simulations(cluster: Cluster) -> None:
+    cluster.run("configs", "set", "hex", "considered=7")
+    cluster.run("configs", "set", "hex", "simulations=32")
+    assert cluster.get_config().selfplay.stage.params["considered"] == "7"
+
+
+def test_a_size_cannot_be_given_as_an_option_and_as_a_value(cluster: Cluster) -> None:
+    cluster.expect_refusal("configs", "create", "other", *HEX, "--channels", "16", "channels=64")
+
+
+def test_a_value_without_effect_is_set_only_with_its_stage(cluster: Cluster) -> None:
+    assert "policy-only" in cluster.expect_refusal("configs", "set", "hex", "temperature=1")
+    assert len(cluster.run("configs", "set", "hex", "gate.temperature=1")["warnings"]) == 1
+    assert cluster.run("configs", "set", "hex", "gate.engine=policy-only", "temperature=0.5")["warnings"] == []
+
+
+def test_each_parameter_of_the_learner_is_shown_with_its_meaning(cluster: Cluster) -> None:
+    parameters = cluster.run("configs", "show", "hex")["config"]["parameters"]
+    unexplained = [entry for entry in parameters if entry["is_job_parameter"] and not entry["meaning"]]
+    assert {entry["path"].rpartition(".")[2] for entry in unexplained} == {"openspiel"}
+
+
+def test_a_requirement_that_no_node_meets_gets_a_warning(cluster: Cluster) -> None:
+    assert len(cluster.run("configs", "set", "hex", "training.gpus=1")["warnings"]) == 1
+    assert cluster.run("configs", "set", "hex", "training.gpus=0")["warnings"] == []
+
+
+def test_a_node_without_the_extra_is_named_with_the_command_that_installs_it(cluster: Cluster) -> None:
+    assert cluster.run("configs", "create", "first", *HEX)["warnings"] == []
+    cluster.voter.commit_commands(RecordHeartbeats((Beat("worker", 1, missing_libraries=("numpy",)),)))
+    (warning,) = cluster.run("configs", "create", "second", *HEX)["warnings"]
+    assert "fleet install worker --extra openspiel" in warning
+
+
+@pytest.mark.parametrize("option", ["--after-generations", "--after", "--after-cost"])
+def test_a_pause_after_nothing_does_not_remove_the_limit(cluster: Cluster, option: str) -> None:
+    cluster.expect_refusal("pause", "hex", option, "0")
