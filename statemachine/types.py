@@ -13,6 +13,7 @@ from statemachine.feature_levels import (
     GANGS,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
+    LEARNER_TUNING,
     LOAD_REPORTS,
     PROGRAM_STATUS,
     REASON_CODES,
@@ -418,6 +419,10 @@ class Beat(Value, frozen=True):
     gpu_sharing: Annotated[SharingByGpu | None, SinceLevel(GPU_SHARING_REPORTS)] = None
     #: The code for `facts.not_ready`, sent after joining and whenever the facts have changed.
     not_ready_code: Annotated[NotReadyCode | None, SinceLevel(REASON_CODES)] = None
+    #: The libraries of the built-in programs that the node lacks, sent only when the list has changed.
+    missing_libraries: Annotated[
+        Annotated[tuple[NamePart, ...], Meta(max_length=16)] | None, SinceLevel(LEARNER_TUNING)
+    ] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

@@ -52,6 +52,7 @@ from executors.agent.runner.steps.losses import record_losses
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.self_check import SelfCheck
 from executors.agent.state_db import StateDbError
+from executors.engines.learner_libraries import list_missing_libraries
 from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
@@ -378,6 +379,8 @@ class Agent:
 
     async def _run_maintenance_loop(self) -> None:
         while True:
+            if not self.resources.identity.store_peer:  # An SSH host has another interpreter.
+                self.heartbeat.missing_libraries = await self.resources.run_in_disk_pool(list_missing_libraries)
             await asyncio.sleep(self.options.upkeep_every_s)
             facts = await self.node.collect_facts(self.runners.job_ids_by_gpu())
             self.heartbeat.load = self.node.load

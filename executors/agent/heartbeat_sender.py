@@ -26,7 +26,7 @@ from executors.threads import run_in_thread_pool
 from statemachine.commands import Command
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, RecordHeartbeats
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import GPU_SHARING_REPORTS, REASON_CODES
+from statemachine.feature_levels import GPU_SHARING_REPORTS, LEARNER_TUNING, REASON_CODES
 from statemachine.replica import ReplicaError
 from statemachine.types import Beat, GpuSharing, JobProgress, MachineLoad, NotReadyCode, PeerFacts
 
@@ -73,6 +73,8 @@ class HeartbeatSender:
         self.idle_gpus: tuple[str, ...] = ()
         #: GPUs that drive a desktop or are in exclusive compute mode.
         self.gpu_sharing: dict[str, GpuSharing] = {}
+        #: The libraries of the built-in programs that this machine lacks.
+        self.missing_libraries: tuple[str, ...] = ()
         #: The acknowledged value of each heartbeat field. A changed value is sent with the next heartbeat.
         self._acknowledged: dict[str, Any] = {}
         self._wakeup = asyncio.Event()
@@ -108,6 +110,8 @@ class HeartbeatSender:
         }
         if self._resources.replica.feature_level >= GPU_SHARING_REPORTS:
             fields["gpu_sharing"] = self.gpu_sharing
+        if self._resources.replica.feature_level >= LEARNER_TUNING:
+            fields["missing_libraries"] = self.missing_libraries
         changed_fields = {name: value for name, value in fields.items() if value != self._acknowledged.get(name)}
         if "facts" in changed_fields and self._resources.replica.feature_level >= REASON_CODES:
             changed_fields["not_ready_code"] = self.not_ready_code
@@ -138,7 +142,7 @@ class HeartbeatSender:
                 clock.wall_ms(),
             )
             commands: list[Command] = [command]
-            joined_fields: dict[str, Any] = {"facts": facts, "programs": {}, "idle_gpus": ()}
+            joined_fields: dict[str, Any] = {"facts": facts, "programs": {}, "idle_gpus": (), "missing_libraries": ()}
             if resources.replica.feature_level >= GPU_SHARING_REPORTS:
                 # In the same log entry, so that the scheduler never sees a GPU without its compute mode.
                 joined_fields["gpu_sharing"] = self.gpu_sharing

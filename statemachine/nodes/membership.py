@@ -40,6 +40,7 @@ from statemachine.feature_levels import (
     DRAIN_START_TIMES,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
+    LEARNER_TUNING,
     REASON_CODES,
     SORTED_HOLDER_REMOVAL,
 )
@@ -106,6 +107,8 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
     if existing is not None and existing.idle_gpus:
         txn.peers.change(cmd.peer, idle_gpus=())
+    if existing is not None and existing.missing_libraries:
+        txn.peers.change(cmd.peer, missing_libraries=())
     if existing is not None and existing.ephemeral:
         txn.peers.change(cmd.peer, ephemeral=False)
         tokens.set_whether_node_id_is_reusable(txn, cmd.peer, reclaimable=False)
@@ -180,6 +183,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.peers.change(beat.peer, idle_gpus=beat.idle_gpus)
         if beat.gpu_sharing is not None and txn.cluster.supports(GPU_SHARING_REPORTS):
             txn.peers.change(beat.peer, gpu_sharing=beat.gpu_sharing)
+        if beat.missing_libraries is not None and txn.cluster.supports(LEARNER_TUNING):
+            txn.peers.change(beat.peer, missing_libraries=beat.missing_libraries)
         for progress in beat.progress:
             job_lifecycle.update_job_progress(txn, progress, peer=beat.peer)
     return refused

@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     EPHEMERAL_NODES,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
+    LEARNER_TUNING,
     LOAD_REPORTS,
     NODE_PROBLEMS,
     ORPHAN_REGISTRATION,
@@ -126,6 +127,8 @@ class Peer(Struct, frozen=True, gc=False):
     not_ready_code: Annotated[NotReadyCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET
     #: The problems that the node has detected on itself, such as an expiring certificate.
     problems: Annotated[tuple[NodeProblem, ...] | UnsetType, SinceLevel(NODE_PROBLEMS)] = UNSET
+    #: The libraries of the built-in programs that the node lacks, such as `torch`.
+    missing_libraries: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LEARNER_TUNING)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -132,6 +132,7 @@ from statemachine.feature_levels import (
     CONFIG_CONTROLS,
     INDEPENDENT_STAGES,
     INPUT_WAITS,
+    LEARNER_TUNING,
     NODE_PROBLEMS,
     NODE_REVIEWS,
     OPTION_SEARCHES,
@@ -239,7 +240,10 @@ def _beats(state: State, rng: random.Random) -> Iterator[Command]:
         sharing = None
         if state.cluster.feature_level >= 5:
             sharing = rng.choice((None, {}, {"gpu0": GpuSharing(single_process=True)}))
-        beats.append(Beat(name, row.incarnation if row else 1, progress=seen, idle_gpus=idle, gpu_sharing=sharing))
+        beat = Beat(name, row.incarnation if row else 1, progress=seen, idle_gpus=idle, gpu_sharing=sharing)
+        if state.cluster.supports(LEARNER_TUNING):
+            beat = msgspec.structs.replace(beat, missing_libraries=rng.choice((None, (), ("torch",))))
+        beats.append(beat)
     yield RecordHeartbeats(tuple(beats))
 
 

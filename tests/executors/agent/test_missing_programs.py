@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureTracker
+from executors.engines import learner_libraries
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, build_python_template, run_agent_node
@@ -60,3 +62,37 @@ def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
     programs.record_failure("v", "again", INITIAL_RETRY_DELAY_S)
     assert programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
     assert not programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S)
+
+
+BUILT_IN_TRAINER = ("{python}", "-m", "executors.workloads.training", "--openspiel", "hex")
+
+
+async def test_a_node_without_the_extra_names_it_and_uses_no_attempt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(learner_libraries, "find_spec", lambda name: None if name == "open_spiel" else object())
+    async with run_agent_node(tmp_path) as one:
+        one.assign_job(Template(argv=BUILT_IN_TRAINER))
+        await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
+        assert one.cluster.work("w").attempts == 0
+        assert "fleet install n1 --extra openspiel" in one.cluster.state.peers["n1"].lacking["t"]
+        await one.cluster.advance_until(lambda: one.cluster.state.peers["n1"].missing_libraries == ("open_spiel",))
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        Template(argv=("{python}", "-c", "pass", *BUILT_IN_TRAINER[2:]), env={"PYTHONPATH": "/libraries"}),
+        Template(argv=("{python}", "-c", "pass", *BUILT_IN_TRAINER[2:]), defaults={"python": sys.executable}),
+    ],
+    ids=["path", "interpreter"],
+)
+async def test_a_job_that_may_have_other_libraries_is_started(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, template: Template
+) -> None:
+    monkeypatch.setattr(learner_libraries, "find_spec", lambda name: None)
+    async with run_agent_node(tmp_path) as one:
+        one.assign_job(template)
+        await wait_until_async(lambda: one.agent.runtime.started_jobs)
+        assert not one.cluster.state.index.lacking

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sysconfig
 from typing import NoReturn
 
 import msgspec
@@ -13,7 +14,7 @@ from executors.agent.runner.steps.command_runs import build_command_not_found_er
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
-from executors.engines import version_players
+from executors.engines import learner_libraries, version_players
 from executors.jobs import cache_names, secrets_file, templates
 from executors.jobs.job_dir import BadInputName
 from executors.machine.gang_network import build_interface_env_variables
@@ -84,11 +85,29 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
+def _require_libraries_of_builtin_program(runner: JobContext, template: Template) -> None:
+    """Raise ProgramNotInstalled if the job's interpreter is known to lack a package extra. Blocking."""
+    resources = runner.resources
+    has_own_interpreter = "python" in template.defaults or "python" in runner.assignment.work.spec.params
+    has_node_interpreter = template.argv[:1] == ("{python}",) and not has_own_interpreter
+    is_ssh_host = bool(resources.identity.store_peer)
+    may_have_other_path = is_ssh_host or "PYTHONPATH" in template.env or resources.options.program_env_file is not None
+    required_libraries = learner_libraries.list_required_libraries(template.argv)
+    if not required_libraries or not has_node_interpreter or may_have_other_path:
+        return
+    if missing := [name for name in learner_libraries.list_missing_libraries() if name in required_libraries]:
+        extra = learner_libraries.choose_required_extra(template.argv)
+        # The node takes these jobs again as soon as the library appears.
+        path = f"{sysconfig.get_path('platlib')}/{missing[-1]}"
+        raise ProgramNotInstalled(learner_libraries.describe_missing_libraries(resources.peer, missing, extra), [path])
+
+
 def _write_job_files_and_render_command(
     runner: JobContext, template: Template, prepared: PreparedJob, cache_name: str
 ) -> ShimJobSpec:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
+    _require_libraries_of_builtin_program(runner, template)
     program = resources.driver.build_program_context(runner.folder, cache_name)
     paths = runner.folder.prepare(assignment, prepared.files, template, program)
     gang_variables = build_interface_env_variables(resources.options.gang_interface) if runner.job.gang else {}
