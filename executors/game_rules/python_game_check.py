@@ -80,7 +80,9 @@ def _build_report(directory: Path, rules: str, mode: str) -> GameReport:
             "give --openspiel the `short_name` of the GameType"
         )
     # `openspiel_rules.load` makes the same calls, but would report an exception in them without its line.
-    pyspiel.load_game(rules).new_initial_state().is_chance_node()
+    initial_state = pyspiel.load_game(rules).new_initial_state()
+    python_game_rules.reject_hidden_methods(initial_state)
+    initial_state.is_chance_node()
     game = openspiel_rules.load(rules)
     _check_game_string(pyspiel, game, rules)
     if mode == FULL:

@@ -21,6 +21,15 @@ MAX_OBSERVATION_VALUE = 65_504
 RETURNS_TOLERANCE = 1e-6
 LISTED_ACTIONS = 20
 
+#: The methods of `pyspiel.State` that the built-in programs call.
+_CALLED_METHODS = frozenset(
+    {
+        *("action_to_string", "apply_action", "child", "clone", "current_player", "get_game", "history"),
+        *("is_chance_node", "is_terminal", "legal_actions", "legal_actions_mask", "move_number"),
+        *("observation_tensor", "returns"),
+    }
+)
+
 _SHARED_STATE_ADVICE = (
     "keep everything that a move changes in attributes of the state that `__init__` creates, not in a class "
     "attribute, a global variable, a default argument or the game object"
@@ -62,6 +71,14 @@ def check_game_rules(game: Any, games: int = MAX_GAMES) -> None:
         )
 
 
+def reject_hidden_methods(state: Any) -> None:
+    """Raise GameModuleError if an attribute of a state has the name of a method that the built-in programs call."""
+    attributes = getattr(state, "__dict__", {})
+    for name in sorted(_CALLED_METHODS & attributes.keys()):
+        if not callable(attributes[name]):
+            raise GameModuleError(f"the state's attribute `{name}` hides the method `{name}()` of OpenSpiel; rename it")
+
+
 def compute_rules_fingerprint(game: Any) -> str:
     """Return a hash of a few random games, which is the same in every process if the rules are deterministic."""
     generator, checker = random.Random(0), _RuleChecker(game)
@@ -97,6 +114,7 @@ class _RuleChecker:
             actions.append(generator.choice(positions[-1].actions))
             state.action_to_string(actions[-1])
             state.apply_action(actions[-1])
+            reject_hidden_methods(state)
             positions.append(self._read_position(state))
             str(state)
             if difference := _name_difference(untouched_position, self._read_position(untouched)):

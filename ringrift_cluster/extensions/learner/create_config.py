@@ -9,8 +9,10 @@ from typing import Annotated, Any
 import msgspec
 from msgspec.structs import replace
 
+from executors.engines.learner_libraries import OPENSPIEL_EXTRA, describe_missing_libraries
 from executors.engines.learner_parameters import BLOCKS, CHANNELS, SIMULATIONS, Parameter
 from executors.game_rules import openspiel_rules, python_games
+from executors.game_rules.trial_reports import BoardReading, TrialGames
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
@@ -21,11 +23,12 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
-from ringrift_cluster.extensions.learner import game_module, game_module_settings, openspiel_settings
+from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
+from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -54,6 +57,10 @@ class CreatedGame(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     #: The project that holds the game's code, if `--module` was given.
     module: game_module.GameModuleSummary | None = None
+    #: How the built-in programs read the observation.
+    board: BoardReading | None = None
+    #: The games that were played to try the module.
+    trial: TrialGames | None = None
 
 
 def _get_range(parameter: Parameter) -> dict[str, Any]:
@@ -198,6 +205,13 @@ def _create_openspiel_config(
             EXIT_REFUSED,
         )
     needs_by_stage = [(stage_name, stage.needs) for stage_name, stage in config.stages.items() if stage.needs]
+    trial = own_game.trial if own_game else game_trials.read_openspiel_board(facts.rules)
+    nodes = call.client.peers().peers
+    warnings = [
+        *_list_game_warnings(facts, level),
+        *game_trials.iter_trial_warnings(trial, is_own_game=own_game is not None),
+        *_describe_nodes_without_extra(nodes),
+    ]
     result = CreatedGame(
         name,
         is_new,
@@ -208,8 +222,10 @@ def _create_openspiel_config(
         sizes.channels,
         sizes.blocks,
         sizes.simulations,
-        [*_list_game_warnings(facts, level), *describe_unmet_requirements(needs_by_stage, call.client.peers().peers)],
+        [*(f"warning: {warning}" for warning in warnings), *describe_unmet_requirements(needs_by_stage, nodes)],
         module=game_module.summarize_module(own_game, project) if own_game else None,
+        board=trial.board,
+        trial=trial.games,
     )
     call.emit(result, lambda game: _format_created_game(game, change))
 
@@ -236,7 +252,19 @@ def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: i
             f"OpenSpiel declares a wrong board or length for {facts.rules}, which is fully corrected only in a config "
             f"that is created at feature level {OPENSPIEL_CORRECTIONS}; the cluster is at level {level}"
         )
-    return [f"warning: {warning}" for warning in warnings]
+    return warnings
+
+
+def _describe_nodes_without_extra(nodes: Iterable[Peer]) -> list[str]:
+    workers = (
+        node for node in nodes if node.status is not PeerStatus.DEAD and (node.facts.cpu_slots or node.facts.gpus)
+    )
+    lacking_nodes = [node for node in workers if node.missing_libraries]
+    if not lacking_nodes:
+        return []
+    first, *others = lacking_nodes
+    note = f"; the same applies to {', '.join(node.peer for node in others)}" if others else ""
+    return [describe_missing_libraries(first.peer, first.missing_libraries or (), OPENSPIEL_EXTRA) + note]
 
 
 def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct, by: str) -> bool:
@@ -257,12 +285,16 @@ def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Ite
         f"{game.config} {'is created' if game.created else 'already exists'}: {game.title}, {game.openspiel}, "
         f"{game.players} players, {game.actions:,} actions"
     )
+    if game.board is not None:
+        yield game_trials.format_board(game.board)
     yield (
         f"network: {format_count(game.channels, 'channel')}, {format_count(game.blocks, 'block')}; "
         f"self-play: {format_count(game.simulations, 'simulation')} per move"
     )
     if game.module is not None:
         yield from game_module.format_module_summary(game.module)
+    if game.trial is not None:
+        yield game_trials.format_trial_games(game.trial)
     if change is not None:
         yield from format_changed_values(change)
     yield from game.warnings

@@ -13,9 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
+from executors.game_rules.trial_reports import TrialReport
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unauthorized
-from ringrift_cluster.extensions.learner import game_module_check, game_module_settings
+from ringrift_cluster.extensions.learner import game_module_check, game_module_settings, game_trials
 from ringrift_cluster.projects import game_modules, setting_changes
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
@@ -39,6 +40,7 @@ class CheckedGameModule(msgspec.Struct, frozen=True):
     packed: PackedCodeVersion
     properties: OpenSpielGameProperties
     moves_per_second: int
+    trial: TrialReport
 
 
 class GameModuleSummary(msgspec.Struct, frozen=True):
@@ -71,10 +73,12 @@ def pack_and_check_module(module: Path, rules: str) -> Iterator[CheckedGameModul
             packed = game_modules.pack_game_module(module, Path(temp_dir))
             tree = game_module_check.unpack_game_module(packed.file, Path(temp_dir, "tree"))
             report = game_module_check.check_game(module, tree, rules)
+            trial = game_trials.try_game_module(module, tree, report.interface["game string"])
         except BadProject as error:
             raise fail(f"{error}.", EXIT_USAGE) from None
         assert report.properties is not None  # A full check that succeeds reports them.
-        yield CheckedGameModule(normalize_project_path(module), packed, report.properties, report.moves_per_second)
+        path = normalize_project_path(module)
+        yield CheckedGameModule(path, packed, report.properties, report.moves_per_second, trial)
 
 
 def fetch_stored_settings(client: Client) -> Settings:

@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
-import signal
-import subprocess
-import sys
 from pathlib import Path
-
-import msgspec
 
 from executors.game_rules import python_game_check
 from executors.game_rules.python_game_check import FULL, SUMMARY, GameReport
 from executors.storage import packed_tree
 from executors.storage.tar_extraction import TreeArchiveError
+from ringrift_cluster.extensions.learner.report_processes import run_report_process
 from ringrift_cluster.projects import code_versions
 from ringrift_cluster.projects.game_modules import is_package
 from ringrift_cluster.projects.manifest import BadProject
-
-#: The check stops itself at its own limit, unless the game is stuck outside Python.
-PROCESS_TIMEOUT_S = 2 * python_game_check.TIME_LIMIT_S
-MAX_CRASH_LINES = 8
 
 
 def unpack_game_module(archive: Path, tree: Path) -> Path:
@@ -57,30 +48,8 @@ def summarize_game(tree: Path, rules: str) -> GameReport:
 
 
 def _run_check_process(mode: str, tree: Path, rules: str, hash_seed: int) -> GameReport:
-    report_file, log_file = tree.with_name("report.json"), tree.with_name("check.log")
-    report_file.unlink(missing_ok=True)
-    # As in a job, the working directory is not the game's directory.
-    work_dir = tree.with_name("work")
-    work_dir.mkdir(exist_ok=True)
-    command = [sys.executable, "-m", python_game_check.__name__, mode, str(tree), rules, str(report_file)]
-    env = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "OMP_NUM_THREADS": "1"}
-    try:
-        with log_file.open("wb") as log:
-            process = subprocess.run(
-                command, cwd=work_dir, env=env, timeout=PROCESS_TIMEOUT_S, check=False,
-                stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=log,
-            )  # fmt: skip
-    except subprocess.TimeoutExpired:
-        return GameReport(error=f"the check did not finish within {PROCESS_TIMEOUT_S} s; look for an endless loop")
-    if report_file.exists():
-        return msgspec.json.decode(report_file.read_bytes(), type=GameReport)
-    ending = signal.strsignal(-process.returncode) if process.returncode < 0 else f"exit code {process.returncode}"
-    output = log_file.read_text(errors="replace").replace(f"{tree}/", "").strip()
-    if "Fatal Python error" in output:
-        last_lines = output.rpartition("Fatal Python error: ")[2].splitlines()[:MAX_CRASH_LINES]
-    else:
-        last_lines = output.splitlines()[-MAX_CRASH_LINES:]
-    return GameReport(error="\n".join([f"the game ended the process that checked it ({ending})", *last_lines]))
+    arguments = [python_game_check.__name__, mode, str(tree), rules]
+    return run_report_process(arguments, GameReport, tree, {"PYTHONHASHSEED": str(hash_seed)})
 
 
 def _explain_missing_file(error: str, module: Path, tree: Path) -> str:

@@ -13,7 +13,7 @@ import msgspec
 from executors.game_rules.python_game_check import GameReport
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.extensions.learner import game_module, game_module_check
+from ringrift_cluster.extensions.learner import game_module, game_module_check, game_trials
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL
 from ringrift_cluster.projects import game_modules, manifest, setting_changes
 from ringrift_cluster.projects.code_versions import ProjectUpdateResult
@@ -116,6 +116,9 @@ def update_game_project(
             for rules in _list_game_strings(settings, configs)
         }
         notes += dict.fromkeys(_compare_with_version(client, versions.selected, reports, game, Path(temp_dir)))
+        for rules in reports:
+            trial = game_trials.try_game_module(game.module, tree, rules)
+            notes += (f"warning: {text}" for text in game_trials.iter_trial_warnings(trial, is_own_game=True))
         game_module.upload_game_version(client, game.name, game.module, packed)
     if game.module.is_dir() == is_python_file_name(
         Path(versions.checkout)
