@@ -18,6 +18,9 @@ IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/worklo
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security monitoring) \
 	$(addprefix tests/ringrift_cluster/extensions/,learner searches ssh_client ssh_hosts ssh_fleet/commands) \
 	tests/ringrift_cluster/extensions/autoscaler/test_terminate_command.py
+# Tests that run each program of the learner, the int8 conversion and the export.
+LEARNER_TESTS := $(addprefix tests/executors/workloads/,test_openspiel.py test_selfplay.py test_training.py \
+	test_evaluation.py test_export.py test_cma_es.py nn/test_second_architecture.py)
 # The tests of the agent, and the other tests that run a live agent.
 AGENT_TESTS = tests/executors/agent \
 	$(sort $(shell grep -rlE --exclude-dir=agent --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))
@@ -181,10 +184,12 @@ test-macos: $(STAMP) ## run the CLI tests without Linux-only system calls
 		tests/ringrift_cluster/extensions/autoscaler/test_terminate_command.py \
 		--ignore tests/ringrift_cluster/extensions/learner/test_export_model.py
 
-test-lowest-versions: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest
+# The test setting `anyio_mode` needs anyio 4.11.
+test-lowest-versions: $(STAMP) ## test the in-process code and the learner with the lowest allowed dependency versions, in .venv-lowest; downloads torch
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest
-	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]' 'open-spiel>=2,<3'
+	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev,openspiel]' 'anyio>=4.11'
 	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
+	.venv-lowest/bin/python -m pytest -n 2 --dist loadfile -q $(LEARNER_TESTS)
 
 update-constraints: ## update constraints.txt to the newest allowed versions; run make test afterwards
 	rm -rf .venv-newest
