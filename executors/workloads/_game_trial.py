@@ -65,8 +65,9 @@ def play_games(game: OpenSpielGame, count: int) -> TrialGames:
 
 
 def _has_ambiguous_observations(game: OpenSpielGame, positions: shards.OpenSpielPositions) -> bool:
-    # The number of plies does not tell the network what is missing from the board.
-    observations = np.delete(positions.observation, -1 - game.players, 1)
+    # The number of plies and the plane of legal moves do not tell the network what is missing from the board.
+    added_planes = [game.planes - 1 - game.players, *([game.tensor_planes] if game.actions_per_cell == 1 else [])]
+    observations = np.delete(positions.observation, added_planes, 1)
     choices_by_observation: dict[bytes, bytes] = {}
     for observation, choices in zip(observations, positions.choices, strict=True):
         if choices_by_observation.setdefault(observation.tobytes(), choices.tobytes()) != choices.tobytes():

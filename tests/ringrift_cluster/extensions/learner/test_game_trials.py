@@ -69,10 +69,11 @@ def test_an_observation_that_may_be_misread_gets_a_warning(tmp_path: Path, views
     assert count_warnings(report) == 1
 
 
-def test_an_observation_that_omits_a_part_of_the_position_gets_a_warning(tmp_path: Path) -> None:
+@pytest.mark.parametrize("other_actions", [0, 5], ids=["one action per cell", "other actions"])
+def test_an_observation_that_omits_a_part_of_the_position_gets_a_warning(tmp_path: Path, other_actions: int) -> None:
     report = try_variant(
         tmp_path,
-        ("num_distinct_actions=self.size**2", "num_distinct_actions=self.size**2 + 5"),
+        ("num_distinct_actions=self.size**2", f"num_distinct_actions=self.size**2 + {other_actions}"),
         ("np.concatenate([is_empty, ~is_empty])", "is_empty[0]"),
     )
     assert report.games.has_ambiguous_observations
