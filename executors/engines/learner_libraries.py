@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from importlib.util import find_spec
 
-from executors.engines.learner_parameters import WORKLOADS
+from executors.engines.learner_parameters import OPENSPIEL_OPTION, find_program
 
 WORKLOADS_EXTRA, OPENSPIEL_EXTRA = "workloads", "openspiel"
 #: The top-level modules that the extra `openspiel` installs. It includes the extra `workloads`.
 LIBRARIES = ("numpy", "onnx", "onnxruntime", "open_spiel", "torch")
-_OPENSPIEL_OPTION = "--openspiel"
 
 
 def list_missing_libraries() -> tuple[str, ...]:
@@ -18,20 +17,22 @@ def list_missing_libraries() -> tuple[str, ...]:
     return tuple(name for name in LIBRARIES if find_spec(name) is None)
 
 
-def list_required_libraries(argv: Sequence[str]) -> tuple[str, ...]:
-    """Return the libraries without which a command of a built-in program fails on every machine and with any values."""
-    trains = any(f"{WORKLOADS}.{program}" in argv for program in ("init", "training"))
-    plays = any(f"{WORKLOADS}.{program}" in argv for program in ("selfplay", "evaluation"))
-    if not trains and not plays:
+def list_required_libraries(argv: tuple[str, ...], *, reads_files_on_cpu: bool) -> tuple[str, ...]:
+    """Return the libraries without which a job of a built-in program fails, whatever its parameters."""
+    program = find_program(argv)
+    if not program:
         return ()
+    trains = program in ("init", "training")
     libraries = ["numpy", "torch"] if trains else ["numpy"]
-    if _OPENSPIEL_OPTION in argv:
+    if reads_files_on_cpu and not trains:
+        libraries.append("onnxruntime")  # The input files of a job that plays are its models.
+    if OPENSPIEL_OPTION in argv:
         libraries += ["onnx", "open_spiel"] if trains else ["open_spiel"]
     return tuple(libraries)
 
 
 def choose_required_extra(argv: Sequence[str]) -> str:
-    return OPENSPIEL_EXTRA if _OPENSPIEL_OPTION in argv else WORKLOADS_EXTRA
+    return OPENSPIEL_EXTRA if OPENSPIEL_OPTION in argv else WORKLOADS_EXTRA
 
 
 def describe_missing_libraries(node: str, libraries: Sequence[str], extra: str) -> str:

@@ -16,6 +16,7 @@ from executors.text import numbers
 #: The package of the built-in programs.
 WORKLOADS = "executors.workloads"
 GUMBEL_MCTS, POLICY_ONLY = "gumbel-mcts", "policy-only"
+OPENSPIEL_OPTION = "--openspiel"
 _NO_LIMIT = 2**63 - 1
 
 
@@ -152,18 +153,15 @@ MATCH_OPENING_PLIES = Parameter(
     64,
 )
 
-_INIT = (
-    CHANNELS,
-    BLOCKS,
-    Parameter(
-        "lines",
-        str,
-        "off",
-        "Inputs for the lines through a cell. Only the built-in games have them.",
-        choices=("on", "off"),
-    ),
-    ARCHITECTURE,
+LINES = Parameter(
+    "lines",
+    str,
+    "off",
+    "Inputs for the lines through a cell. Only the built-in games have them.",
+    choices=("on", "off"),
 )
+
+_INIT = (CHANNELS, BLOCKS, LINES, ARCHITECTURE)
 _SELFPLAY = (
     Parameter(
         "engine",
@@ -253,14 +251,15 @@ _TRAINING = (
         "checkpoint_steps", int, 500, "Steps between checkpoints. An interrupted job resumes from one.", 1, _NO_LIMIT
     ),
 )
+MATCH_ENGINE = Parameter(
+    "engine",
+    str,
+    GUMBEL_MCTS,
+    "How models choose moves. `gumbel-mcts[:SIMULATIONS]` or `policy-only[:TEMPERATURE]`. It follows a change of "
+    "`gate.harness`, which also keeps the ratings of different engines apart.",
+)
 _EVALUATION = (
-    Parameter(
-        "engine",
-        str,
-        GUMBEL_MCTS,
-        "How models choose moves. `gumbel-mcts[:SIMULATIONS]` or `policy-only[:TEMPERATURE]`. In a config, "
-        "`gate.harness` sets it.",
-    ),
+    MATCH_ENGINE,
     replace(SIMULATIONS, default=16, meaning="Positions searched per move. More make each game of a match slower."),
     replace(CONSIDERED, meaning="Moves that the search compares. With fewer, it searches each more deeply."),
     _SCORE_SCALE,
@@ -288,24 +287,18 @@ def _split_option(word: str) -> list[str]:
     return word.split("=", 1) if word.startswith("--") else [word]
 
 
+def find_program(argv: tuple[str, ...]) -> str:
+    """Return the key in `PROGRAMS` of the built-in program that a command runs, or an empty string."""
+    return next((name for name in PROGRAMS if f"{WORKLOADS}.{name}" in argv), "")
+
+
 @lru_cache(1024)
 def find_declared_parameters(argv: tuple[str, ...]) -> Mapping[str, Parameter]:
     """Return the parameters that a template's command passes to a built-in program, by the name of the placeholder."""
-    program = next((name for name in PROGRAMS if f"{WORKLOADS}.{name}" in argv), None)
-    if program is None:
-        return {}
-    parameters_by_option = {parameter.option: parameter for parameter in PROGRAMS[program]}
+    parameters_by_option = {parameter.option: parameter for parameter in PROGRAMS.get(find_program(argv), ())}
     words = [part for word in argv for part in _split_option(word)]
     return {
         value[1:-1]: parameters_by_option[option]
         for option, value in pairwise(words)
         if option in parameters_by_option and value.startswith("{") and value.endswith("}")
     }
-
-
-def describe_invalid_value(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
-    """Describe the first of `params` that a template's built-in program would refuse, or return an empty string."""
-    for name, parameter in find_declared_parameters(argv).items():
-        if name in params and not parameter.accepts(params[name]):
-            return f"{name} cannot be {params[name]!r}; expected {parameter.allowed_values}"
-    return ""

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from executors.engines.learner_parameters import describe_invalid_value
+from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import find_similar_names, known_names_hint
@@ -167,11 +167,15 @@ def describe_invalid_stage_params(state: State, config: GameConfig, previous: Ga
 
 
 def _list_stage_params(config: GameConfig | None, kind: str) -> list[dict[str, str]]:
-    """Return the parameters of a stage, followed by those of each entry of its schedule."""
+    """Return the parameters of a stage's jobs, followed by those of each entry of its schedule."""
     if config is None or kind not in config.stages:
         return []
     schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
-    return [config.stages[kind].params, *schedules.get(kind, {}).values()]
+    job_sizes = {
+        "selfplay": {"games": str(config.selfplay.games_per_job)},
+        "evaluation": {"groups": str(config.gate.groups_per_job)},
+    }
+    return [config.stages[kind].params | job_sizes.get(kind, {}), *schedules.get(kind, {}).values()]
 
 
 def list_templates_supporting_engine(state: State, engine: str, template: str) -> list[str]:

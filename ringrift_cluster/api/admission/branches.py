@@ -42,10 +42,13 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     if 0 < body.gpu_hours < MIN_GPU_HOURS:
         text = f"gpu_hours must be at least {MIN_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
-    values_by_path = _expand_parameter_names(state, config, body.changes)
+    paths_by_name = _find_paths_of_names(state, config, body.changes)
+    values_by_path = {paths_by_name[name]: value for name, value in body.changes.items()}
     body = replace(body, changes=learner_values.complete_values(ConfigParameters(state, config), values_by_path))
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
+    branch_parameters = ConfigParameters(state, build_branch_config(body.parent, parent_json, changes))
+    learner_values.check_values_take_effect(branch_parameters, paths_by_name)
     is_new = f"{body.parent}.{body.name}" not in state.branches
     from_scratch = changes_model_architecture(changes)
     # The parent's setting may no longer describe its network. The control runs get that network, and the branch
@@ -110,7 +113,9 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
     Raises Problem if the request is invalid.
     """
     config = _require_parent_config(state, body.parent)
-    body = replace(body, vary=_expand_parameter_names(state, config, body.vary))
+    paths_by_name = _find_paths_of_names(state, config, body.vary)
+    body = replace(body, vary={paths_by_name[name]: text for name, text in body.vary.items()})
+    learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
     if changes_model_architecture(body.vary):
         raise Problem(
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
@@ -145,18 +150,22 @@ def _generate_run_names(name: str, runs: int) -> list[str]:
     return [name, *(f"{name}-{number}" for number in range(2, runs + 1))]
 
 
-def _expand_parameter_names(state: State, config: GameConfig, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Replace each short name by its full path, as `configs set` does, unless that path is given too."""
-    value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
+def _find_paths_of_names(state: State, config: GameConfig, changes: Mapping[str, Any]) -> dict[str, str]:
+    """Return the full path that each name means, as in `configs set`. An unknown name is its own path."""
+    data: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
     parameters = ConfigParameters(state, config)
-    expanded_changes = {}
-    for name, requested_value in changes.items():
-        stage_paths = _find_parameter_paths(state, value, name)
+    paths_by_name: dict[str, str] = {}
+    for name, value in changes.items():
+        stage_paths = _find_parameter_paths(state, data, name)
         path = stage_paths[0] if len(stage_paths) == 1 else parameters.find_path(name)
-        if path is None or name in value or path in changes or path in expanded_changes:
+        # `steps` is both the list of a config's additional stages and a parameter of the trainer.
+        is_list = isinstance(value, list) or str(value).lstrip().startswith("[")
+        if path is None or (name in data and (name != "steps" or is_list)):
             path = name
-        expanded_changes[path] = requested_value
-    return expanded_changes
+        if path in paths_by_name.values():
+            raise Problem(Code.INVALID, f"{path} is given twice; specify it once")
+        paths_by_name[name] = path
+    return paths_by_name
 
 
 def _validate_and_encode_setting_changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from executors.engines.learner_parameters import describe_invalid_value
+from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.versions import resolve_code_version

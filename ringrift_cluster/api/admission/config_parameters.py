@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from executors.engines.learner_parameters import Parameter, find_declared_parameters
+from executors.engines.learner_parameters import PROGRAMS, Parameter, find_declared_parameters, find_program
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import NODE_CODE
 from executors.text.suggestions import find_similar_names
@@ -98,6 +98,8 @@ class ConfigParameters:
         self._unset_paths: list[str] = []
         #: The declared parameters of the stages that run a built-in program, by field path.
         self._declarations: dict[str, Parameter] = {}
+        #: For each parameter of a built-in program that a template does not pass on, advice on how to add it.
+        self._advice_by_missing_path: dict[str, str] = {}
         unused_prefixes: tuple[str, ...] = ("initial.", "selfplay.", "training.") if config.evaluation_only else ()
         stage_paths = list_stage_paths(config)
         for name, stage in config.stages.items():
@@ -124,6 +126,13 @@ class ConfigParameters:
         declarations = find_declared_parameters(template.argv) if template else {}
         self._declarations |= {f"{path}.{PARAMS}.{key}": entry for key, entry in declarations.items()}
         reserved_names = _ITEM_PARAMETERS | _ITEM_PARAMETERS_BY_STAGE.get(name, frozenset())
+        program = find_program(template.argv) if template else ""
+        for parameter in PROGRAMS.get(program, ()):
+            if parameter.name not in declarations and parameter.name not in reserved_names:
+                self._advice_by_missing_path[f"{path}.{PARAMS}.{parameter.name}"] = (
+                    f"the template {stage.template} does not pass it to its program; add `{parameter.option} "
+                    f"{{{parameter.name}}}` to the argv of the setting template/{stage.template}, and a default"
+                )
         inherited = {key: value for key, value in defaults.items() if key in used_names and key not in NODE_CODE}
         params = inherited | stage.params
         stage_data[PARAMS] = {key: value for key, value in params.items() if key not in reserved_names}
@@ -166,6 +175,9 @@ class ConfigParameters:
         if matches := self._find_matches(name):
             candidates = ", ".join(map(self.find_shortest_name, matches))
             raise Problem(Code.INVALID, f"{name!r} is ambiguous in {key}; specify one of {candidates}")
+        if missing_paths := match_parameter_paths(name, self._advice_by_missing_path):
+            advice = self._advice_by_missing_path[missing_paths[0]]
+            raise Problem(Code.INVALID, f"{key} has no parameter {name!r} that can be set, because {advice}")
         raise Problem(
             Code.INVALID,
             f"{key} has no parameter {name!r} that can be set{self._suggest_names(name)}; "

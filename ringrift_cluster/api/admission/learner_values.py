@@ -7,16 +7,17 @@ from typing import Any
 
 from executors.engines.learner_parameters import (
     CONSIDERED,
-    GUMBEL_MCTS,
-    POLICY_ONLY,
     SIMULATIONS,
+    TEMPERATURE,
     derive_considered_actions,
 )
+from executors.engines.names import BASELINES, ENGINES
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.protocol.base import param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
+_GATE_ENGINE_PATH = "gate.stage.params.engine"
 _SELFPLAY_PARAMS = "selfplay.stage.params"
 _SIMULATIONS_PATH, _CONSIDERED_PATH = (f"{_SELFPLAY_PARAMS}.{entry.name}" for entry in (SIMULATIONS, CONSIDERED))
 
@@ -28,7 +29,15 @@ def complete_values(parameters: ConfigParameters, values_by_path: Mapping[str, A
         declaration = parameters.find_declaration(path)
         if declaration is not None and isinstance(value, str | int | float):
             values[path] = declaration.normalize(param_to_string(value))
-    return values | _derive_considered_value(parameters, values)
+    return values | _derive_considered_value(parameters, values) | _derive_gate_engine(parameters, values)
+
+
+def _derive_gate_engine(parameters: ConfigParameters, values: Mapping[str, Any]) -> dict[str, str]:
+    """Let the gate play with the engine that a new harness names. The harness alone only labels the ratings."""
+    harness = str(values.get("gate.harness"))
+    is_declared = parameters.find_declaration(_GATE_ENGINE_PATH) is not None
+    names_engine = harness.partition(":")[0] in ENGINES
+    return {_GATE_ENGINE_PATH: harness} if is_declared and names_engine and _GATE_ENGINE_PATH not in values else {}
 
 
 def _derive_considered_value(parameters: ConfigParameters, values: Mapping[str, Any]) -> dict[str, str]:
@@ -53,17 +62,19 @@ def check_values_take_effect(changed: ConfigParameters, paths_by_name: Mapping[s
     for name, path in paths_by_name.items():
         declaration = changed.find_declaration(path)
         stage = path.partition(".")[0]
-        engine = changed.values.get(f"{stage}.stage.params.engine")
-        if declaration is None or declaration.engine in ("", engine) or engine not in (GUMBEL_MCTS, POLICY_ONLY):
+        engine_text = str(changed.values.get(f"{stage}.stage.params.engine"))
+        engine = engine_text.partition(":")[0]
+        is_single_engine = engine in (*BASELINES, *ENGINES) and "," not in engine_text
+        if declaration is None or declaration.engine in ("", engine) or not is_single_engine:
             continue
         qualified_name = f"{stage}.{path.rpartition('.')[2]}"
         problem = f"{qualified_name} applies only to the engine {declaration.engine}, but {stage}.engine is {engine}"
         if "." in name:
             warnings.append(problem)
             continue
+        advice = ". To vary the games of self-play, raise selfplay.opening_plies" if name == TEMPERATURE.name else ""
         raise Problem(
             Code.INVALID,
-            f"{name} would have no effect: {problem}; write {qualified_name} to set it anyway. "
-            "To vary the games of self-play, raise selfplay.opening_plies",
+            f"{name} would have no effect: {problem}; write {qualified_name} to set it anyway{advice}",
         )
     return warnings

@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from executors.engines.learner_parameters import describe_invalid_value
+from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext

@@ -9,7 +9,7 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Raw
 
-from executors.engines.learner_parameters import describe_invalid_value
+from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions

@@ -136,10 +136,10 @@ def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> 
         parameter = _SIZES_BY_PATH[paths[0]] if paths else None
         if parameter is None or not parameter.accepts(parameter.normalize(text)):
             other_values[name] = text  # The cluster refuses an invalid value with its range.
-        elif parameter.name in all_sizes:
-            raise fail(f"{parameter.name} is given twice; specify it once.", EXIT_USAGE)
-        else:
-            all_sizes[parameter.name] = int(parameter.normalize(text))
+            continue
+        size = int(parameter.normalize(text))
+        if all_sizes.setdefault(parameter.name, size) != size:
+            raise fail(f"{parameter.name} is given twice, with different values; specify it once.", EXIT_USAGE)
     return all_sizes, other_values
 
 
@@ -211,6 +211,7 @@ def _create_openspiel_config(
         *_list_game_warnings(facts, level),
         *game_trials.iter_trial_warnings(trial, is_own_game=own_game is not None),
         *_describe_nodes_without_extra(nodes),
+        *describe_unmet_requirements(needs_by_stage, nodes),
     ]
     result = CreatedGame(
         name,
@@ -222,7 +223,7 @@ def _create_openspiel_config(
         sizes.channels,
         sizes.blocks,
         sizes.simulations,
-        [*(f"warning: {warning}" for warning in warnings), *describe_unmet_requirements(needs_by_stage, nodes)],
+        [f"warning: {warning}" for warning in warnings],
         module=game_module.summarize_module(own_game, project) if own_game else None,
         board=trial.board,
         trial=trial.games,

@@ -96,3 +96,11 @@ async def test_a_job_that_may_have_other_libraries_is_started(
         one.assign_job(template)
         await wait_until_async(lambda: one.agent.runtime.started_jobs)
         assert not one.cluster.state.index.lacking
+
+
+@pytest.mark.parametrize(("program", "reads_files_on_cpu"), [("selfplay", False), ("training", True)])
+def test_only_a_job_that_plays_a_model_on_a_cpu_needs_onnx_runtime(program: str, reads_files_on_cpu: bool) -> None:
+    argv = ("{python}", "-m", f"executors.workloads.{program}")
+    assert "onnxruntime" not in learner_libraries.list_required_libraries(argv, reads_files_on_cpu=reads_files_on_cpu)
+    argv = ("{python}", "-m", "executors.workloads.evaluation")
+    assert "onnxruntime" in learner_libraries.list_required_libraries(argv, reads_files_on_cpu=True)

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from executors.engines.learner_checks import describe_invalid_value
 from executors.engines.learner_parameters import (
     PROGRAMS,
     SIMULATIONS,
     TEMPERATURE,
-    describe_invalid_value,
     find_declared_parameters,
 )
 from ringrift_cluster.config.settings_profiles import builtin_job_templates

@@ -92,7 +92,8 @@ def _require_libraries_of_builtin_program(runner: JobContext, template: Template
     has_node_interpreter = template.argv[:1] == ("{python}",) and not has_own_interpreter
     is_ssh_host = bool(resources.identity.store_peer)
     may_have_other_path = is_ssh_host or "PYTHONPATH" in template.env or resources.options.program_env_file is not None
-    required_libraries = learner_libraries.list_required_libraries(template.argv)
+    reads_files_on_cpu = bool(runner.assignment.work.spec.inputs) and not runner.job.gpus
+    required_libraries = learner_libraries.list_required_libraries(template.argv, reads_files_on_cpu=reads_files_on_cpu)
     if not required_libraries or not has_node_interpreter or may_have_other_path:
         return
     if missing := [name for name in learner_libraries.list_missing_libraries() if name in required_libraries]:

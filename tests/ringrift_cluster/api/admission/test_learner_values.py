@@ -116,8 +116,43 @@ def test_a_value_that_a_user_has_chosen_does_not_follow_simulations(cluster: Clu
     assert cluster.get_config().selfplay.stage.params["considered"] == "7"
 
 
-def test_a_size_cannot_be_given_as_an_option_and_as_a_value(cluster: Cluster) -> None:
+def test_a_size_that_is_given_twice_must_have_one_value(cluster: Cluster) -> None:
     cluster.expect_refusal("configs", "create", "other", *HEX, "--channels", "16", "channels=64")
+    assert cluster.run("configs", "create", "other", *HEX, "--channels", "16", "channels=16")["channels"] == 16
+
+
+@pytest.mark.parametrize("command", ["configs set hex", "branch start hex other channels=16"])
+@pytest.mark.parametrize(
+    "values",
+    [
+        "gate.engine=foo",
+        "gate.engine=gumbel-mcts:0",
+        "gate.harness=gumbel-mcts:0",
+        "lines=on",
+        "selfplay.games_per_job=2000000",
+        "temperature=1",
+        "gate.engine=gumbel-mcts:32 temperature=2",
+        "selfplay.engine=heuristic simulations=5",
+        "simulations=16 selfplay.simulations=32",
+    ],
+)
+def test_configs_and_branches_refuse_the_same_values(cluster: Cluster, command: str, values: str) -> None:
+    cluster.expect_refusal(*command.split(), *values.split())
+
+
+@pytest.mark.parametrize(("harness", "engine"), [("gumbel-mcts:64", "gumbel-mcts:64"), ("my-label", "gumbel-mcts")])
+def test_the_gate_plays_with_the_engine_that_its_harness_names(cluster: Cluster, harness: str, engine: str) -> None:
+    cluster.run("configs", "set", "hex", f"gate.harness={harness}")
+    assert cluster.get_config().gate.stage.params["engine"] == engine
+
+
+def test_steps_means_the_parameter_of_the_trainer_in_a_branch(cluster: Cluster) -> None:
+    cluster.run("branch", "start", "hex", "short", "channels=16", "steps=10")
+    assert cluster.get_config("hex.short").training.stage.params["steps"] == "10"
+
+
+def test_a_parameter_that_the_template_lacks_is_refused_with_its_option(cluster: Cluster) -> None:
+    assert "--temperature" in cluster.expect_refusal("configs", "set", "hex", "selfplay.temperature=1")
 
 
 def test_a_value_without_effect_is_set_only_with_its_stage(cluster: Cluster) -> None:

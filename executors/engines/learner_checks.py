@@ -1,0 +1,45 @@
+"""Finds the values that a built-in program would refuse, before any job runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from executors.engines.learner_parameters import (
+    LINES,
+    MATCH_ENGINE,
+    OPENSPIEL_OPTION,
+    Parameter,
+    find_declared_parameters,
+)
+from executors.engines.names import parse_engine
+from statemachine.evaluation.equal_time import EQUAL_TIME
+
+
+def describe_invalid_value(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
+    """Describe the first of `params` that a template's built-in program would refuse, or return an empty string."""
+    for name, parameter in find_declared_parameters(argv).items():
+        if name in params and (reason := _explain_refusal(argv, parameter, params[name])):
+            return f"{name} cannot be {params[name]!r}; {reason}"
+    return ""
+
+
+def _explain_refusal(argv: tuple[str, ...], parameter: Parameter, text: str) -> str:
+    if not parameter.accepts(text):
+        return f"expected {parameter.allowed_values}"
+    if parameter is LINES and text == "on" and OPENSPIEL_OPTION in argv:
+        return "expected off, because only the built-in games have line features"
+    return _explain_invalid_engines(text) if parameter is MATCH_ENGINE else ""
+
+
+def _explain_invalid_engines(text: str) -> str:
+    engines = [engine.strip() for engine in text.split(",")]
+    if len(engines) > 2:
+        return "expected at most 2 engines, one for each side"
+    if len(engines) == 2 and engines[0] == EQUAL_TIME:
+        del engines[0]
+    try:
+        for engine in engines:
+            parse_engine(engine)
+    except ValueError as error:
+        return str(error)
+    return ""
