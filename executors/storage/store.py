@@ -98,6 +98,7 @@ class BlobStore:
         self.used_bytes = 0
         #: The number of stored files, without partial files and orphans. It is kept up to date like `used_bytes`.
         self.file_count = 0
+        self._added_sizes_by_scan: dict[int, dict[str, int]] = {}
         #: A lock per digest, held by the fetch that writes the file. The agents for a node and its SSH hosts share a
         #: store.
         self.fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -189,14 +190,29 @@ class BlobStore:
 
     def measure_used_bytes(self) -> int:
         """Scan the store and return the total size of all files, including partial files and orphans."""
-        other_bytes = 0
-        for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
-            with contextlib.suppress(FileNotFoundError):
-                other_bytes += path.stat().st_size
-        files = self.list_stored_files()
-        self.file_count = len(files)
-        self.used_bytes = other_bytes + sum(file.size_bytes for file in files)
-        return self.used_bytes
+        with self._collect_added_files() as added_sizes:
+            other_bytes = 0
+            for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
+                with contextlib.suppress(FileNotFoundError):
+                    other_bytes += path.stat().st_size
+            sizes = {file.digest: file.size_bytes for file in self.list_stored_files()}
+            with self._namespace_lock:
+                sizes |= added_sizes  # The scan misses a file that arrives in a directory that it has passed.
+                self.file_count = len(sizes)
+                self.used_bytes = other_bytes + sum(sizes.values())
+                return self.used_bytes
+
+    @contextlib.contextmanager
+    def _collect_added_files(self) -> Iterator[dict[str, int]]:
+        """Yield a mapping that receives the digest and size of each file that is stored until the block ends."""
+        added_sizes: dict[str, int] = {}
+        with self._namespace_lock:
+            self._added_sizes_by_scan[id(added_sizes)] = added_sizes
+        try:
+            yield added_sizes
+        finally:
+            with self._namespace_lock:
+                del self._added_sizes_by_scan[id(added_sizes)]
 
     def _iter_stored_paths(self) -> Iterator[Path]:
         return (f for d in self.root.iterdir() if len(d.name) == 2 for f in d.iterdir() if len(f.name) == 64)
@@ -299,9 +315,12 @@ class BlobStore:
             with self._namespace_lock:
                 self._deleting.discard(digest)
                 self._once_listed.discard(digest)
-                self.used_bytes += partial.stat().st_size
+                size_bytes = partial.stat().st_size
+                self.used_bytes += size_bytes
                 is_new = not finals[digest].exists()
                 partial.replace(finals[digest])
+                for added_sizes in self._added_sizes_by_scan.values():
+                    added_sizes[digest] = size_bytes
                 self.file_count += is_new
                 self.awaiting_metadata.add(digest)
         for directory in directories:

@@ -13,7 +13,7 @@ import pytest
 
 from executors.storage.errors import FileTooLarge, WrongDigest
 from executors.storage.fetch import ArtifactDownloader, FetchFailed
-from executors.storage.store import BlobStore
+from executors.storage.store import BlobStore, StoredFile
 from tests.executors.holders import DATA, DIGEST, Holder
 
 
@@ -188,3 +188,20 @@ def test_a_file_that_is_pinned_while_the_log_releases_it_is_not_deleted(tmp_path
     assert blobs.path_for_digest(DIGEST).read_bytes() == DATA
     assert blobs.finish_delete(DIGEST)
     assert blobs.path(DIGEST) is None
+
+
+@pytest.mark.parametrize("is_seen_by_scan", [False, True])
+def test_a_file_that_arrives_during_a_scan_is_counted_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_seen_by_scan: bool
+) -> None:
+    blobs = BlobStore(tmp_path)
+    list_stored_files = blobs.list_stored_files
+
+    def list_files_while_one_arrives() -> list[StoredFile]:
+        earlier_files = list_stored_files()
+        blobs.add(DATA)
+        return list_stored_files() if is_seen_by_scan else earlier_files
+
+    monkeypatch.setattr(blobs, "list_stored_files", list_files_while_one_arrives)
+    assert blobs.measure_used_bytes() == len(DATA)
+    assert (blobs.used_bytes, blobs.file_count) == (len(DATA), 1)
