@@ -123,6 +123,16 @@ _SCORE_SCALE = Parameter(
     100,
     engine=GUMBEL_MCTS,
 )
+SCORE_SPAN = Parameter(
+    "score_span",
+    float,
+    0.0,
+    "Least spread of the search's scores. If the moves of a position score almost alike, the differences are "
+    "stretched to this many logits, so that the policy still learns which move is best. 0 turns this off.",
+    0,
+    100,
+    engine=GUMBEL_MCTS,
+)
 _FORESIGHT = Parameter(
     "foresight",
     str,
@@ -171,6 +181,7 @@ _SELFPLAY = (
         "these for each game, and `diverse` for each seat. The default is `gumbel-mcts`, or `random` without a model.",
     ),
     *ENGINE_PARAMETERS,
+    SCORE_SPAN,
     Parameter(
         "opening_plies",
         int,

@@ -149,6 +149,7 @@ class GumbelMcts(Generic[S]):
         considered: int,
         score_scale: float,
         foresight: bool,
+        score_span: float = 0.0,
     ) -> None:
         self.game = game
         self.generator = generator
@@ -158,6 +159,7 @@ class GumbelMcts(Generic[S]):
             simulations,
             considered=considered,
             score_scale=score_scale,
+            score_span=score_span,
         )
 
     def decide(self, state: S) -> Decision:

@@ -116,6 +116,7 @@ def search_engine(
         considered=chosen.considered,
         score_scale=chosen.score_scale,
         foresight=chosen.foresight == "on" if chosen.foresight else not game.openspiel,
+        score_span=getattr(chosen, "score_span", 0.0),  # Only self-play has this option.
     )
 
 

@@ -27,6 +27,8 @@ from executors.workloads.games.base import Array, Game, S
 
 #: Weight of search scores relative to the logits before any action has been visited.
 VISIT_OFFSET = 50.0
+#: Smaller differences between the scores of a node's actions are mostly noise, and are not fully stretched.
+_SCORE_RESOLUTION = 1e-3
 #: In a game with more than twice this many actions, a node keeps only this many: those with the highest priors.
 KEPT_ACTIONS = 64
 #: Minimum number of positions for which the search is split in two to overlap it with inference. Smaller batches take
@@ -70,7 +72,8 @@ class GumbelSearch(Generic[S]):
     """Runs ``simulations`` simulations from every position in a batch.
 
     Sequential halving starts with ``considered`` root actions. A search score q is added to the logits as
-    (``VISIT_OFFSET`` + maximum visit count) * ``score_scale`` * q.
+    (``VISIT_OFFSET`` + maximum visit count) * ``score_scale`` * q. The weight is raised where the scores of a node's
+    actions would otherwise differ by less than ``score_span`` logits.
     """
 
     def __init__(
@@ -81,11 +84,13 @@ class GumbelSearch(Generic[S]):
         *,
         considered: int = 16,
         score_scale: float = 1.0,
+        score_span: float = 0.0,
     ) -> None:
         self.game = game
         self.evaluate = evaluate
         self.simulations = simulations
         self.score_scale = score_scale
+        self._score_span = score_span
         self._max_considered = min(considered, game.actions)
         self._submit = evaluate.submit if isinstance(evaluate, Evaluator) else partial(partial, evaluate)
         self._overlaps = isinstance(evaluate, Evaluator) and evaluate.overlaps
@@ -164,7 +169,13 @@ class GumbelSearch(Generic[S]):
 
     def _scale_q_values(self, visits: Array, completed: Array) -> Array:
         weight: Array = (VISIT_OFFSET + visits.max(1, keepdims=True)) * self.score_scale
-        return weight * completed
+        if not self._score_span:
+            return weight * completed
+        # A young network gives similar scores to all moves, so without this its policy targets are almost uniform.
+        advantages: Array = completed - completed.min(1, keepdims=True)
+        score_range = advantages.max(1, keepdims=True) + _SCORE_RESOLUTION
+        weight = np.maximum(weight, self._score_span / score_range)
+        return weight * advantages
 
 
 class _SearchTreeBatch(Generic[S]):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.engines.learner_parameters import CONSIDERED, derive_considered_actions
+from executors.engines.learner_parameters import CONSIDERED, SCORE_SPAN, derive_considered_actions
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
     TRAINER_TUNING_DEFAULTS,
@@ -38,8 +38,12 @@ CPU_SAMPLES_PERCENT = 125
 #: The most cores that a self-play job on a GPU uses for its search processes. A smaller machine grants fewer.
 GPU_SELFPLAY_CORES = 8
 WINDOW_GROWTH_PERCENT = 50
+#: The `score_span` of new configs on CPUs. It has not been measured with the deeper search of a config on GPUs.
+_CPU_SCORE_SPAN = "5"
 #: The parameters that the templates of release 0.4.0 lack, with the values that its programs use.
 _NEWER_PARAMETERS = {f"{OPENSPIEL}-initial": {"architecture": "1"}, f"{OPENSPIEL}-selfplay": {"considered": "16"}}
+#: The same for release 0.5.0.
+_TUNING_PARAMETERS = {f"{OPENSPIEL}-selfplay": {SCORE_SPAN.name: "0"}, f"{OPENSPIEL}-training": TRAINER_TUNING_DEFAULTS}
 
 
 def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
@@ -55,8 +59,8 @@ def build_openspiel_job_templates(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[
 def add_missing_parameters(name: str, template: Template, level: int) -> Template:
     """Return a template with the parameters that new configs need. Their defaults change nothing for other configs."""
     defaults = _NEWER_PARAMETERS.get(name, {}) if level >= OPENSPIEL_ARCHITECTURES else {}
-    if level >= LEARNER_TUNING and name == f"{OPENSPIEL}-training":
-        defaults = TRAINER_TUNING_DEFAULTS
+    if level >= LEARNER_TUNING:
+        defaults = defaults | _TUNING_PARAMETERS.get(name, {})
     missing = {parameter: value for parameter, value in defaults.items() if parameter not in template.defaults}
     return add_template_parameters(template, **missing)
 
@@ -103,6 +107,8 @@ def _use_second_architecture(
     if gpu:
         stage = replace(stage, needs=replace(stage.needs or Needs(), cpu_slots=GPU_SELFPLAY_CORES))
         return replace(config, selfplay=replace(config.selfplay, stage=stage))
+    if level >= LEARNER_TUNING:
+        stage = replace(stage, params={**stage.params, SCORE_SPAN.name: _CPU_SCORE_SPAN})
     gate = replace(config.gate, watch_games=sizes.floor_games, rating_games=sizes.floor_games)
     return replace(config, selfplay=replace(config.selfplay, stage=stage), gate=gate)
 

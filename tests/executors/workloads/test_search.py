@@ -179,3 +179,31 @@ def test_foresight_leaves_finished_games_alone() -> None:
     assert game.done(over).all()
     seen = Evaluator(game, even(game), foresight=True)(over)
     assert seen.scores.tolist() == [[1.0, 0.0]]
+
+
+def search_with_advantage(advantage: float, score_span: float) -> Array:
+    """Return the logits of the improved policy, minus their minimum, if only column 0 is better than a draw."""
+    game = games.load("connect4_2p")
+    best_board = game.observe(after(game, [0]))
+
+    def evaluate(state: Drop) -> Evaluation:
+        first_seat_score = 0.5 + advantage * (game.observe(state) == best_board).all((1, 2))
+        scores = np.stack([first_seat_score, 1 - first_seat_score], 1).astype(np.float32)
+        return Evaluation(flat(game)(state).logits, scores)
+
+    state = game.start(1)
+    search = GumbelSearch(game, evaluate, game.actions, considered=game.actions, score_span=score_span)
+    logits = np.log(search.run(state, quiet(game, state)).policy[0])
+    return logits - logits.min()
+
+
+def test_small_differences_between_scores_are_stretched_to_the_span() -> None:
+    assert search_with_advantage(0.02, score_span=0).max() < 1.1
+    logits = search_with_advantage(0.02, score_span=5)
+    assert 4.5 < logits[0] <= 5
+    assert not logits[1:].any()
+
+
+@pytest.mark.parametrize("advantage", [0, 0.3], ids=["equal scores", "a clear best move"])
+def test_the_span_neither_invents_nor_shrinks_a_difference(advantage: float) -> None:
+    assert search_with_advantage(advantage, 5) == pytest.approx(search_with_advantage(advantage, 0), abs=1e-3)

@@ -9,14 +9,16 @@ from typing import Any
 
 import pytest
 
+from executors.game_rules.openspiel_rules import measure_game_properties
 from executors.game_rules.trial_reports import TrialReport
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
-from ringrift_cluster.extensions.learner import game_trials
+from ringrift_cluster.extensions.learner import game_trials, openspiel_settings
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import LEARNER_TUNING, SUPPORTED_FEATURE_LEVEL
+from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Beat, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
@@ -144,6 +146,16 @@ def test_configs_and_branches_refuse_the_same_values(cluster: Cluster, command: 
 def test_the_gate_plays_with_the_engine_that_its_harness_names(cluster: Cluster, harness: str, engine: str) -> None:
     cluster.run("configs", "set", "hex", f"gate.harness={harness}")
     assert cluster.get_config().gate.stage.params["engine"] == engine
+
+
+def test_only_a_new_config_stretches_its_scores(cluster: Cluster) -> None:
+    facts = measure_game_properties("hex(board_size=3)")
+    earlier_level = LEARNER_TUNING - 1
+    sizes = openspiel_settings.choose_default_hyperparameters(facts, level=earlier_level)
+    earlier_config = openspiel_settings.build_openspiel_game_config(facts, sizes, level=earlier_level)
+    cluster.voter.commit_commands(ChangeSetting("config/old", settings_codec.encode(earlier_config)))
+    assert cluster.run("configs", "get", "old", "score_span")["value"] == "0"
+    assert cluster.run("configs", "get", "hex", "score_span")["value"] == "5"
 
 
 def test_steps_means_the_parameter_of_the_trainer_in_a_branch(cluster: Cluster) -> None:
