@@ -24,7 +24,7 @@ import numpy as np
 from executors.workloads import evaluation, games
 from executors.workloads.contract import StopSignal
 from executors.workloads.games.openspiel import OpenSpielGame
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import OPENSPIEL_GAMES
 from tests.bench import gtp_opponents
 from tests.bench.openspiel import KEY, cpu_seconds, searching_player
 from tests.compat.upgrade import unpack
@@ -53,9 +53,7 @@ def train_champions(rules: str, tree: Path, files_by_minutes: dict[float, Path])
         try:
             for node in cluster.nodes.values():
                 node.start()
-            wait_until(
-                lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the cluster's feature level"
-            )
+            wait_until(lambda: voter.get("/status")["feature_level"] >= OPENSPIEL_GAMES, "the cluster's feature level")
             run_command("games", "create", KEY, "--openspiel", rules)
             for minutes, path in sorted(files_by_minutes.items()):
                 while cpu_seconds(cluster) < 60 * minutes:
