@@ -71,6 +71,7 @@ print("child", child.pid, flush=True)
 
 
 def parent(then: str = "time.sleep(60)", own: bool = False) -> str:
+    # No test waits for these sleeps. They keep the processes alive until the shim kills them.
     return PARENT.format(code="import time; time.sleep(60)", own=own, then=then)
 
 
