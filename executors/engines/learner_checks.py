@@ -11,7 +11,7 @@ from executors.engines.learner_parameters import (
     Parameter,
     find_declared_parameters,
 )
-from executors.engines.names import parse_engine
+from executors.engines.names import parse_engine, parse_engine_list
 from statemachine.evaluation.equal_time import EQUAL_TIME
 
 
@@ -32,14 +32,12 @@ def _explain_refusal(argv: tuple[str, ...], parameter: Parameter, text: str) -> 
 
 
 def _explain_invalid_engines(text: str) -> str:
-    engines = [engine.strip() for engine in text.split(",")]
-    if len(engines) > 2:
-        return "expected at most 2 engines, one for each side"
-    if len(engines) == 2 and engines[0] == EQUAL_TIME:
-        del engines[0]
+    first_engine, _, second_engine = text.partition(",")
     try:
-        for engine in engines:
-            parse_engine(engine)
+        if first_engine.strip() == EQUAL_TIME:
+            parse_engine(second_engine.strip())
+        else:
+            parse_engine_list(text)
     except ValueError as error:
         return str(error)
     return ""

@@ -29,5 +29,13 @@ def parse_engine(text: str) -> tuple[str, dict[str, float]]:
     return name, {argument: value}
 
 
+def parse_engine_list(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
+    """Parse one engine, or two that are separated by a comma. Raises ValueError."""
+    engine_specs = text.split(",")
+    if len(engine_specs) > 2:
+        raise ValueError(f"{text!r} lists {len(engine_specs)} engines; expected at most 2, one for each side")
+    return tuple(parse_engine(engine_spec.strip()) for engine_spec in engine_specs)
+
+
 #: The variable that holds the path of the user's game: a Python file, or a directory that contains one.
 MODULE_VARIABLE = "RINGRIFT_GAME_MODULE"

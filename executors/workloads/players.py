@@ -12,7 +12,7 @@ import numpy as np
 
 from executors.engines import heuristic_weights
 from executors.engines.learner_parameters import ENGINE_PARAMETERS
-from executors.engines.names import BASELINES, parse_engine
+from executors.engines.names import BASELINES, parse_engine, parse_engine_list  # noqa: F401 - 0.3.0 exported it
 from executors.workloads import devices
 from executors.workloads._options import add_option
 from executors.workloads.contract import WorkloadError, real, whole  # noqa: F401 - 0.3.0 exported them
@@ -63,13 +63,8 @@ def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
 
     Returns each engine's name and the arguments that it overrides. With two engines, each side gets its own.
     """
-    engine_specs = text.split(",")
-    if len(engine_specs) > 2:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} lists {len(engine_specs)} engines; expected at most 2, one for each side"
-        )
     try:
-        return tuple(parse_engine(engine_spec.strip()) for engine_spec in engine_specs)
+        return parse_engine_list(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
