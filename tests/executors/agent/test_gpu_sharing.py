@@ -9,7 +9,7 @@ import pytest
 
 from executors.agent.reconcile import ActionKind, StartCapacity, plan_job_actions
 from executors.machine.gpu.nvml import NvmlScanner
-from ringrift_cluster.extensions.ssh_hosts.driver import parse_nvidia_smi
+from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import GPU_SHARING_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import GpuSharing, Needs

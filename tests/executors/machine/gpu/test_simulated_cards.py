@@ -14,7 +14,7 @@ import pynvml
 import pytest
 
 from executors.machine.gpu.nvml import NvmlScanner
-from ringrift_cluster.extensions.ssh_hosts.driver import parse_nvidia_smi
+from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
 from ringrift_cluster.extensions.ssh_hosts.remote.server import HostServer
 from tests.executors.nvml import Driver
 from tests.support.gpu_cards import (

@@ -27,13 +27,13 @@ from executors.process import control as process_control
 from executors.storage.limits import RateLimiter
 from executors.storage.reservations import DiskReservations, NoRoom
 from ringrift_cluster.extensions.ssh_hosts.connection import read_module_sources_for_host
-from ringrift_cluster.extensions.ssh_hosts.driver import parse_nvidia_smi
 from ringrift_cluster.extensions.ssh_hosts.files import (
     FileTransfer,
     compute_resume_offset,
     extract_output_globs_from_result,
     validate_output_path,
 )
+from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
 from ringrift_cluster.extensions.ssh_hosts.remote.files import DigestMismatch, HostClaimedByOtherAgent
 from ringrift_cluster.extensions.ssh_hosts.remote.frames import HELLO, encode_frame, read_frame
 from ringrift_cluster.extensions.ssh_hosts.remote.jobs import JobRequestHandler
