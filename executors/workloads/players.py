@@ -12,7 +12,7 @@ import numpy as np
 
 from executors.engines import heuristic_weights
 from executors.engines.learner_parameters import ENGINE_PARAMETERS
-from executors.engines.names import BASELINES, parse_engine, parse_engine_list  # noqa: F401 - 0.3.0 exported it
+from executors.engines.names import BASELINES, parse_engine, parse_engine_list  # noqa: F401 - 0.4.0 exported it
 from executors.workloads import devices
 from executors.workloads._options import add_option
 from executors.workloads.contract import WorkloadError, real, whole  # noqa: F401 - 0.3.0 exported them
