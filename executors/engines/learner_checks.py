@@ -15,6 +15,12 @@ from executors.engines.names import parse_engine, parse_engine_list
 from statemachine.evaluation.equal_time import EQUAL_TIME
 
 
+def normalize_values(argv: tuple[str, ...], params: Mapping[str, str]) -> dict[str, str]:
+    """Return `params` with the values spelled as a template's built-in program accepts them."""
+    declarations = find_declared_parameters(argv)
+    return {name: declarations[name].normalize(text) if name in declarations else text for name, text in params.items()}
+
+
 def describe_invalid_value(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Describe the first of `params` that a template's built-in program would refuse, or return an empty string."""
     for name, parameter in find_declared_parameters(argv).items():

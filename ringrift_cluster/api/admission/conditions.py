@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from executors.engines.learner_checks import describe_invalid_value
+from executors.engines import version_players
+from executors.engines.learner_checks import describe_invalid_value, normalize_values
+from executors.engines.learner_parameters import MATCH_ENGINE, find_declared_parameters
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.versions import resolve_code_version
@@ -19,6 +21,7 @@ from statemachine.schema.conditions import Conditions
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
 from statemachine.state import State
 
 _NAME_THE_PLAYERS = "name the players instead"
@@ -38,13 +41,18 @@ def build_condition_overrides(
     state: State, config: GameConfig, players: tuple[str, ...], body: NewPlan
 ) -> ConditionOverrides:
     """Return the conditions that a request gives for its test. Raises Problem if they would have no effect."""
-    template_name = select_stage_for_players(config, players).template
+    stage = select_stage_for_players(config, players)
+    template_name = stage.template
     params = {name: param_to_string(value) for name, value in (body.params or {}).items()}
     for name in params:
         require_program_to_receive_parameter(state, template_name, name)
     template = state.template(template_name)
-    if template is not None and (error := describe_invalid_value(template.argv, params)):
-        raise Problem(Code.INVALID, f"the parameter {error}")
+    if template is not None:
+        params = normalize_values(template.argv, params)
+        if error := describe_invalid_value(template.argv, params):
+            raise Problem(Code.INVALID, f"the parameter {error}")
+        default_engine = (template.defaults | stage.params).get(MATCH_ENGINE.name, "")
+        _require_a_player_to_read_values(template, params, players, default_engine)
     if not body.referee:
         return ConditionOverrides(params)
     if are_players_run_by_play_stage(players):
@@ -55,6 +63,23 @@ def build_condition_overrides(
         _, version = resolve_code_version(state, body.referee, template.project)
         return ConditionOverrides(params, version.digest)
     raise Problem(Code.INVALID, f"cannot use the referee of version {body.referee!r}, because {problem}; omit it")
+
+
+def _require_a_player_to_read_values(
+    template: Template, params: Mapping[str, str], players: tuple[str, ...], default_engine: str
+) -> None:
+    """Raise Problem if a parameter of the built-in evaluation applies only to an engine that no player uses."""
+    engine_lists = (version_players.extract_search_settings(player) or default_engine for player in players)
+    engines = {engine.strip().partition(":")[0] for text in engine_lists for engine in text.split(",")}
+    declarations = find_declared_parameters(template.argv)
+    for name in params.keys() & declarations.keys():
+        engine = declarations[name].engine
+        if engine and default_engine and engine not in engines:
+            raise Problem(
+                Code.INVALID,
+                f"{name} would have no effect: it applies only to the engine {engine}, which no player uses; "
+                f"omit it, or name a player such as champion@{engine}",
+            )
 
 
 def require_program_to_receive_parameter(state: State, template_name: str, name: str) -> None:

@@ -7,8 +7,9 @@ from graphlib import CycleError, TopologicalSorter
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
+from msgspec.structs import replace
 
-from executors.engines.learner_checks import describe_invalid_value
+from executors.engines.learner_checks import describe_invalid_value, normalize_values
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
@@ -102,7 +103,11 @@ def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
 
 def apply_config_defaults(state: State | None, command: AddWork) -> AddWork:
     """Fill in the template, parameters, resource needs and model that the item omits from its game config."""
-    return command if state is None else work_defaults.apply_work_defaults(state, command)
+    if state is None:
+        return command
+    command = work_defaults.apply_work_defaults(state, command)
+    template = state.template(command.template)
+    return command if template is None else replace(command, params=normalize_values(template.argv, command.params))
 
 
 def sort_by_dependencies(

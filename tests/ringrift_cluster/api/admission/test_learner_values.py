@@ -87,6 +87,22 @@ def test_another_spelling_of_a_number_is_stored_as_the_program_reads_it(cluster:
     assert (config.training.stage.params["batch_size"], config.training.stage.params["weight_decay"]) == ("32", "0.1")
 
 
+def test_work_and_tests_accept_the_same_spellings_as_a_config(cluster: Cluster) -> None:
+    state = cluster.voter.machine.state
+    work = "work add selfplay --config hex --template openspiel-selfplay --param simulations=1e3 --param openspiel=hex"
+    cluster.run(*work.split())
+    cluster.run("tests", "start", "hex", "random", "heuristic", "--param", "simulations=1e3")
+    assert [item.spec.params["simulations"] for item in state.work.values()] == ["1000"]
+    assert [plan.conditions.params["simulations"] for plan in state.plans.values()] == ["1000"]
+
+
+def test_a_test_refuses_a_value_that_no_player_reads(cluster: Cluster) -> None:
+    test = ("tests", "start", "hex", "random", "heuristic", "--param", "temperature=1")
+    assert "policy-only" in cluster.expect_refusal(*test)
+    cluster.run("configs", "set", "hex", "gate.engine=policy-only")
+    cluster.run(*test)
+
+
 def test_an_invalid_value_of_an_earlier_release_does_not_prevent_other_changes(cluster: Cluster) -> None:
     stored = cluster.voter.machine.state.settings["config/hex"].value
     cluster.voter.commit_commands(ChangeSetting("config/hex", stored.replace('"simulations":"8"', '"simulations":"0"')))
