@@ -39,7 +39,7 @@ CPU_SAMPLES_PERCENT = 125
 GPU_SELFPLAY_CORES = 8
 WINDOW_GROWTH_PERCENT = 50
 #: The `score_span` of new configs on CPUs. It has not been measured with the deeper search of a config on GPUs.
-_CPU_SCORE_SPAN = "5"
+_CPU_SCORE_SPAN = "8"
 #: The parameters that the templates of release 0.4.0 lack, with the values that its programs use.
 _NEWER_PARAMETERS = {f"{OPENSPIEL}-initial": {"architecture": "1"}, f"{OPENSPIEL}-selfplay": {"considered": "16"}}
 #: The same for release 0.5.0.
@@ -134,7 +134,7 @@ def choose_default_hyperparameters(
     games_per_job = _count_games(facts, 6_500, max_games=512)
     group = count_games_per_group(facts.players)
     groups_per_job = max(_count_games(facts, 5_000, max_games=200) // group, 4)
-    return replace(
+    sizes = replace(
         sizes,
         games_per_job=games_per_job,
         simulations=8,
@@ -150,6 +150,15 @@ def choose_default_hyperparameters(
         cap_games=4 * groups_per_job * group,
         baseline_games=groups_per_job // 2 * group,
         harness_simulations=4,
+    )
+    if level < LEARNER_TUNING:
+        return sizes
+    # Stretched scores give clear policy targets. They need less softening, and make older games obsolete sooner.
+    return replace(
+        sizes,
+        policy_temperature="1.4",
+        window_growth=25,
+        learning_rates=dict(zip(sizes.learning_rates, ("0.003", "0.0015", "0.00075"), strict=True)),
     )
 
 

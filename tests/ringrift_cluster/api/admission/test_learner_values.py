@@ -164,14 +164,16 @@ def test_the_gate_plays_with_the_engine_that_its_harness_names(cluster: Cluster,
     assert cluster.get_config().gate.stage.params["engine"] == engine
 
 
-def test_only_a_new_config_stretches_its_scores(cluster: Cluster) -> None:
+def test_only_a_new_config_gets_the_current_recipe(cluster: Cluster) -> None:
     facts = measure_game_properties("hex(board_size=3)")
     earlier_level = LEARNER_TUNING - 1
     sizes = openspiel_settings.choose_default_hyperparameters(facts, level=earlier_level)
     earlier_config = openspiel_settings.build_openspiel_game_config(facts, sizes, level=earlier_level)
     cluster.voter.commit_commands(ChangeSetting("config/old", settings_codec.encode(earlier_config)))
-    assert cluster.run("configs", "get", "old", "score_span")["value"] == "0"
-    assert cluster.run("configs", "get", "hex", "score_span")["value"] == "5"
+    names = ("score_span", "policy_temperature", "window_growth_percent", "learning_rate")
+    entries = {key: [cluster.run("configs", "get", key, name) for name in names] for key in ("old", "hex")}
+    recipes = {key: [entry["scheduled_text"] or entry["text"] for entry in entries[key]] for key in entries}
+    assert recipes == {"old": ["0", "2", "50", "0.004"], "hex": ["8", "1.4", "25", "0.003"]}
 
 
 def test_steps_means_the_parameter_of_the_trainer_in_a_branch(cluster: Cluster) -> None:
