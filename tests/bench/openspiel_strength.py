@@ -1,10 +1,10 @@
-"""Compares the strength per CPU minute with that of release 0.4.0, and with GRhino or GNU Go.
+"""Compares the strength per CPU minute with that of release 0.5.0, and with GRhino or GNU Go.
 
-    python -m tests.bench.openspiel_strength GAME [--directory DIR] [--minutes 15] [--engine-games 100]
+    python -m tests.bench.openspiel_strength GAME [--directory DIR] [--seed 1] [--minutes 5] [--engine-games 100]
 
 Each release trains in a real cluster of one voter and one follower with one CPU slot, with default settings. Minutes
-are the CPU time of both nodes and all their jobs. The current champion after a third of the time then plays the
-release's final champion, and the final champions play the outside engine. All models search with 64 simulations.
+are the CPU time of both nodes and all their jobs. The two champions then play each other. For a match against the
+outside engine, the current code trains three times as long. All models search with 64 simulations.
 
 The champions are kept in DIR, and a training run whose champions are already there is not repeated.
 """
@@ -31,13 +31,14 @@ from tests.compat.upgrade import unpack
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
-RELEASE = "8a3e49f"
+RELEASE = "8e63233"
 ROOT = Path(__file__).parents[2]
 PAIRS, OPENING_PLIES = 100, 4
 POLL_S = 1
+LONG_RUN_FACTOR = 3
 
 
-def train_champions(rules: str, tree: Path, files_by_minutes: dict[float, Path]) -> None:
+def train_champions(key: str, rules: str, tree: Path, files_by_minutes: dict[float, Path]) -> None:
     """Train with the code in `tree`, and save the champion after each number of CPU minutes."""
     with tempfile.TemporaryDirectory(prefix="strength-") as folder:
         cluster = TestCluster(Path(folder), voters=1, followers=1, cpu_slots=1)
@@ -54,13 +55,13 @@ def train_champions(rules: str, tree: Path, files_by_minutes: dict[float, Path])
             for node in cluster.nodes.values():
                 node.start()
             wait_until(lambda: voter.get("/status")["feature_level"] >= OPENSPIEL_GAMES, "the cluster's feature level")
-            run_command("games", "create", KEY, "--openspiel", rules)
+            run_command("games", "create", key, "--openspiel", rules)
             for minutes, path in sorted(files_by_minutes.items()):
                 while cpu_seconds(cluster) < 60 * minutes:
                     time.sleep(POLL_S)  # The cluster trains in real time.
                 print(f"the champion after {cpu_seconds(cluster):.0f} CPU seconds:", flush=True)
-                run_command("models", "get", KEY, "--out", str(path))
-            run_command("elo", KEY)
+                run_command("models", "get", key, "--out", str(path))
+            run_command("elo", key)
         finally:
             cluster.stop()
 
@@ -75,33 +76,35 @@ def play_models(game: OpenSpielGame, model: Path, opponent: Path) -> gtp_opponen
     return gtp_opponents.MatchResult(opponent.stem, tuple(map(tuple, points.reshape(-1, 2).tolist())), Counter())
 
 
-def compare_releases(rules: str, directory: Path, minutes: float, engine_games: int) -> None:
-    released, early, final = (directory / f"{name}.pt" for name in ("release-final", "current-early", "current-final"))
+def compare_releases(rules: str, directory: Path, seed: int, minutes: float, engine_games: int) -> None:
+    key = f"{KEY}{seed}"  # The seeds of all jobs derive from the config's name.
+    game = games.load(key, rules)
+    plays_engine = engine_games and gtp_opponents.find_opponent(game)
+    released, current, longer = (directory / f"{name}-{seed}.pt" for name in ("release", "current", "current-longer"))
     if not released.exists():
         with tempfile.TemporaryDirectory(prefix="release-") as folder:
-            train_champions(rules, unpack(RELEASE, Path(folder) / "tree"), {minutes: released})
-    if not final.exists():
-        train_champions(rules, ROOT, {minutes / 3: early, minutes: final})
-    game = games.load(KEY, rules)
-    print(f"RESULT {early.stem} against {released.stem}: {play_models(game, early, released)}", flush=True)
-    if not engine_games or not gtp_opponents.find_opponent(game):
-        return
-    for model in (final, released):
-        result = gtp_opponents.play_match(game, searching_player(game, model), None, engine_games)
-        print(f"RESULT {model.stem} against {result.opponent}: {result}", flush=True)
+            train_champions(key, rules, unpack(RELEASE, Path(folder) / "tree"), {minutes: released})
+    files_by_minutes = {minutes: current} | ({LONG_RUN_FACTOR * minutes: longer} if plays_engine else {})
+    if not all(path.exists() for path in files_by_minutes.values()):
+        train_champions(key, rules, ROOT, files_by_minutes)
+    print(f"RESULT {current.stem} against {released.stem}: {play_models(game, current, released)}", flush=True)
+    if plays_engine:
+        result = gtp_opponents.play_match(game, searching_player(game, longer), None, engine_games)
+        print(f"RESULT {longer.stem} against {result.opponent}: {result}", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("game", help="such as othello or go(board_size=7)")
     parser.add_argument("--directory", type=Path, metavar="DIR", help="default: a temporary directory")
-    parser.add_argument("--minutes", type=float, default=15)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--engine-games", type=int, default=100, help="games against the outside engine; may be 0")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="champions-") as folder:
         directory = (args.directory or Path(folder)).resolve()
         directory.mkdir(parents=True, exist_ok=True)
-        compare_releases(args.game, directory, args.minutes, args.engine_games)
+        compare_releases(args.game, directory, args.seed, args.minutes, args.engine_games)
 
 
 if __name__ == "__main__":

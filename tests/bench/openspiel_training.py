@@ -59,12 +59,11 @@ def measure_training(shard: Path, config: str, rules: str, *, counts_operators: 
 
 
 def compare_training(model: Path, spec: modelfile.NetSpec, directory: Path) -> None:
-    from tests.bench.openspiel_strength import RELEASE
     from tests.compat.upgrade import unpack
 
     words = [f"--config={spec.config}", f"--openspiel={spec.openspiel}", f"--model={model}", f"--job-dir={directory}"]
     selfplay.main([*words, "--games=100", "--simulations=2"], StopSignal())
-    trees = {"release 0.4.0": unpack(RELEASE, directory / "tree"), "current": ROOT}
+    trees = {"release 0.4.0": unpack("8a3e49f", directory / "tree"), "current": ROOT}
     results: dict[tuple[str, str], list[float]] = {}
     for round_number in range(ROUNDS):
         for name, tree in trees.items():
