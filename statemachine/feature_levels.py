@@ -305,3 +305,5 @@ KILLED_SHIMS = 6
 #: The templates of the built-in trainer pass on its weight decay and validation share, and nodes report which of the
 #: built-in programs' libraries they lack.
 LEARNER_TUNING = 6
+#: Games that are imported for the built-in trainer wait in a queue until a training job has read them.
+IMPORT_QUEUES = 6

@@ -10,9 +10,17 @@ from executors.engines.learner_parameters import (
     OPENSPIEL_OPTION,
     Parameter,
     find_declared_parameters,
+    find_program,
 )
 from executors.engines.names import parse_engine, parse_engine_list
 from statemachine.evaluation.equal_time import EQUAL_TIME
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
+
+
+def uses_builtin_trainer(config: GameConfig, training_template: Template | None) -> bool:
+    """Return whether the built-in trainer reads a config's games, without a stage that converts them first."""
+    return training_template is not None and not config.steps and find_program(training_template.argv) == "training"
 
 
 def normalize_values(argv: tuple[str, ...], params: Mapping[str, str]) -> dict[str, str]:

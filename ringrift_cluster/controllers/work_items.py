@@ -117,9 +117,9 @@ def build_initial_series(state: State, key: str) -> ItemSeries:
     return ItemSeries(generated_ids.build_initial_stem(key), _choose_first_item_number(state, key))
 
 
-def build_training_series(state: State, key: str) -> ItemSeries:
-    """Return the series of the training items that may produce a config's next generation."""
-    stem = generated_ids.build_training_stem(key, get_next_generation(state, key))
+def build_training_series(state: State, key: str, generation: int = 0) -> ItemSeries:
+    """Return the series of the training items that may produce a generation of a config, by default the next."""
+    stem = generated_ids.build_training_stem(key, generation or get_next_generation(state, key))
     return ItemSeries(stem, _choose_first_item_number(state, key))
 
 

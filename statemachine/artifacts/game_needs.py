@@ -31,6 +31,15 @@ def collect_needed_games_by_role(state: State, game: str) -> dict[str, set[str]]
             files = state.index.artifacts.get(("games", key), ())
             digests_by_role[f"games of {key}, which can still be promoted"] = {digest for _, digest in files}
     digests_by_role[f"games for the rollback of a branch of {game}"] = _collect_games_needed_for_rollback(state, game)
+    digests_by_role[f"imported games on which {game} has not trained yet"] = {
+        digest for _, digest in state.index.queued_imports.get((game, True), ())
+    }
+    # `games add` recognizes a game only while its file is stored.
+    digests_by_role[f"recently imported games of {game}"] = {
+        digest
+        for _, digest in state.index.queued_imports.get((game, False), ())
+        if state.artifacts[digest].created_at_ms >= cutoff_ms
+    }
     return digests_by_role
 
 

@@ -17,6 +17,7 @@ from statemachine.commands.artifacts import (
     AddHolder,
     DropHolder,
     ForgetArtifact,
+    QueueGames,
     RegisterArtifact,
     ReleaseHolder,
     ReportCorruptCopy,
@@ -27,14 +28,16 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CODE_VERSIONS,
     GAME_RECORDS,
+    IMPORT_QUEUES,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
     TRAINING_STATES,
 )
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
+from statemachine.origins import has_purpose
 from statemachine.query_results import File, Manifest, Share
-from statemachine.schema.artifacts import HEURISTIC, RECORDS, STORE, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import HEURISTIC, RECORDS, STORE, TRAINING_STATE, UNTRAINED_GAMES, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
@@ -182,6 +185,28 @@ def add_imported_games_to_total(txn: Txn, cmd: AddGames) -> bool:
     totals = usage.config_totals(txn, cmd.config)
     txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.games))
     return True
+
+
+@handles(QueueGames)
+def queue_imported_games(txn: Txn, cmd: QueueGames) -> bool:
+    is_new = add_imported_games_to_total(txn, cmd)
+    if is_new:
+        txn.artifacts.change(
+            cmd.digest, counts={**txn.artifacts.require(cmd.digest).counts, UNTRAINED_GAMES: cmd.games}
+        )
+    return is_new
+
+
+def mark_imports_as_trained(txn: Txn, training: Work) -> None:
+    """Take the files that a completed stage of the pipeline's training has read out of its config's queue."""
+    key = training.spec.config
+    has_queue = txn.cluster.supports(IMPORT_QUEUES) and (key, True) in txn.state.index.queued_imports
+    if not has_queue or not has_purpose(training, Purpose.TRAINING):
+        return
+    for digest in training.reads:
+        file = txn.artifacts.get(digest)
+        if file is not None and file.config == key and file.awaits_training:
+            txn.artifacts.change(digest, counts={**file.counts, UNTRAINED_GAMES: 0})
 
 
 @handles(AddHolder)

@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     ARTIFACT_REMOVAL,
     BASE_LEVEL,
     GAME_IMPORTS,
+    IMPORT_QUEUES,
     INITIAL_MODEL_UPLOADS,
     MODEL_FILE_NAMES,
 )
@@ -103,6 +104,14 @@ class AddGames(BaseCommand, frozen=True, tag="games.add"):
     name: Short = ""
 
 
+class QueueGames(AddGames, frozen=True, tag="games.queue"):
+    """Add an imported file like `AddGames`, and keep it until training has read it."""
+
+    required_level = IMPORT_QUEUES
+    required_scope = Scope.NODE
+    feature = "queueing imported games"
+
+
 class AddModel(BaseCommand, frozen=True, tag="model.add"):
     """Register an uploaded model with its file name, from whose extension engines infer the format."""
 
@@ -136,6 +145,9 @@ class ForgetArtifact(BaseCommand, frozen=True, tag="artifact.forget"):
     reason: Short = ""
 
 
+MAX_REMOVED_FILES = 1000
+
+
 class RemoveArtifacts(BaseCommand, frozen=True, tag="artifact.remove"):
     """Remove files at an operator's request, and cancel the pipeline's training items that read them."""
 
@@ -144,4 +156,4 @@ class RemoveArtifacts(BaseCommand, frozen=True, tag="artifact.remove"):
     feature = "removing files"
 
     reason: Short
-    digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=1000)]
+    digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=MAX_REMOVED_FILES)]

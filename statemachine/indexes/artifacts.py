@@ -32,6 +32,8 @@ class ArtifactIndexes:
         self.artifacts: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: Artifacts of kind `games` by config, oldest first.
         self.games: dict[str, SortedTuples[GamesEntry]] = {}
+        #: (seq, digest) of the files from `QueueGames`, by config and by whether they await training, oldest first.
+        self.queued_imports: dict[tuple[str, bool], SortedTuples[tuple[int, str]]] = {}
         #: (file count, bytes) by holder and then by (kind, config), including copies suspected of corruption.
         self.held: dict[str, dict[tuple[str, str], tuple[int, int]]] = {}
         #: The digests of each holder's artifacts, including copies suspected of corruption.
@@ -54,6 +56,9 @@ class ArtifactIndexes:
             for version, delta in ((old, -1), (new, 1)):
                 if version is not None:
                     add_or_remove_sorted_entry(self.games, version.config, _game_file_index_entry(version), delta)
+                if version is not None and version.awaits_training is not None:
+                    group = version.config, version.awaits_training
+                    add_or_remove_sorted_entry(self.queued_imports, group, (version.seq, key), delta)
         old_holders = old.holders if old is not None else ()
         new_holders = new.holders if new is not None else ()
         if old_holders != new_holders:

@@ -241,6 +241,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if cmd.outputs:
         training_line.record_training_result(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
+    artifact_registry.mark_imports_as_trained(txn, work)
     timings.record_job_timing(txn, work, finished_job)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:

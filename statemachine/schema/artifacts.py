@@ -25,6 +25,9 @@ RECOVERED = "recovered:"
 #: The prefix of holder names that denote object stores. Nodes that have the store's name as a label can access it.
 STORE = "store:"
 
+#: The count of a file from `QueueGames` that becomes 0 when a training job of the pipeline has read the file.
+UNTRAINED_GAMES = "untrained_games"
+
 
 class Artifact(Struct, frozen=True, gc=False):
     """A file that the cluster stores and replicates, identified by its digest."""
@@ -53,3 +56,9 @@ class Artifact(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Who created the file, and why. Omitted before feature level 6.
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+
+    @property
+    def awaits_training(self) -> bool | None:
+        """Whether training has yet to read the games that `QueueGames` has added, or None for any other file."""
+        is_queued = UNTRAINED_GAMES in self.counts and "games" in self.counts and not self.job
+        return self.counts[UNTRAINED_GAMES] > 0 if is_queued else None

@@ -16,10 +16,10 @@ BUCKET_CAPACITY = 4
 
 def count_games_of_generation(config: GameConfig, totals: Totals) -> int:
     """Return the number of new games for which the next training job takes optimizer steps."""
-    return min(totals.untrained_game_count, _count_games_of_largest_generation(config))
+    return min(totals.untrained_game_count, count_games_of_largest_generation(config))
 
 
-def _count_games_of_largest_generation(config: GameConfig) -> int:
+def count_games_of_largest_generation(config: GameConfig) -> int:
     capacity = BUCKET_CAPACITY * config.training.games_between
     return max(capacity, config.selfplay.ahead_games) if config.training.is_automatic("ahead_games") else capacity
 
@@ -37,7 +37,7 @@ def count_games_to_retain(config: GameConfig, totals: Totals, windows: int) -> i
     games = compute_window_size_in_games(config.training, totals.champion_game_count)
     if not config.training.is_automatic("window_games"):
         return windows * games
-    return max(windows * max(games, config.training.games_between), _count_games_of_largest_generation(config))
+    return max(windows * max(games, config.training.games_between), count_games_of_largest_generation(config))
 
 
 def compute_window_size_in_games(rules: Training, games: int) -> int:

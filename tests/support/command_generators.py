@@ -19,6 +19,7 @@ from statemachine.commands.artifacts import (
     AddModel,
     DropHolder,
     ForgetArtifact,
+    QueueGames,
     RegisterArtifact,
     ReleaseHolder,
     RemoveArtifacts,
@@ -408,6 +409,7 @@ def _files(state: State, rng: random.Random) -> Iterator[Command]:
             ForgetArtifact(digest, "old"),
             RegisterArtifact(digest_of(f"set{rng.randrange(9)}"), 5, "dataset", CONFIGS[0], name),
             AddGames(digest_of(f"played{rng.randrange(9)}"), 5, CONFIGS[0], name, rng.randint(1, 99), "old.db"),
+            QueueGames(digest_of(f"played{rng.randrange(9)}"), 5, CONFIGS[0], name, 7, "old.sgf.npz"),
         )
     )
 

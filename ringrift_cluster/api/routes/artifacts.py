@@ -14,6 +14,7 @@ from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
 from starlette.types import Scope as Scope_
 
+from executors.engines.learner_checks import uses_builtin_trainer
 from executors.storage.download import write_stream_chunks
 from executors.storage.errors import FileTooLarge, WrongDigest
 from executors.storage.fetch import SPREAD_HEADER
@@ -53,9 +54,11 @@ from statemachine.commands.artifacts import (
     AddHolder,
     AddInitialModel,
     AddModel,
+    QueueGames,
     RegisterArtifact,
 )
 from statemachine.errors import Code
+from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.replica import Consistency, caller_authorization
 from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
@@ -336,7 +339,8 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     if _is_registered_artifact(services, digest) and not query.kind:
         command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
     elif query.games:
-        command = AddGames(digest, size, query.config, node, query.games, query.name)
+        is_queued = await read_state(call, lambda state: _queues_imported_games(state, query.config))
+        command = (QueueGames if is_queued else AddGames)(digest, size, query.config, node, query.games, query.name)
     elif query.initial:
         command = AddInitialModel(digest, size, query.config, node, query.name)
     elif query.kind == "model" and query.name and not await find_feature_level_errors(call, [named_model]):
@@ -386,6 +390,13 @@ async def _validate_upload_query(call: RequestContext, digest: str, query: Uploa
                 f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
                 "only for scope admin; omit `name`, or upload the model to a voter",
             )
+
+
+def _queues_imported_games(state: State, key: str) -> bool:
+    config = state.stored_configs.get(key)
+    if config is None or key in state.branches or not state.cluster.supports(IMPORT_QUEUES):
+        return False
+    return uses_builtin_trainer(config, state.template(config.training.stage.template))
 
 
 def _is_registered_artifact(services: Services, digest: str) -> bool:

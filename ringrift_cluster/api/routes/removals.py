@@ -13,7 +13,7 @@ from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.removals import FileRemoval
-from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.artifacts import MAX_REMOVED_FILES, RemoveArtifacts
 from statemachine.errors import Code
 from statemachine.replica import Consistency
 from statemachine.schema.artifacts import Artifact
@@ -35,7 +35,9 @@ async def remove_artifacts(call: CurrentCall, body: Body[FileRemoval]) -> Outcom
     """
     view = View(consistency=Consistency.LINEARIZABLE)
     artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
-    command = RemoveArtifacts(body.reason or "removed by an operator", _resolve_digests(artifacts, body))
+    # A name can stand for more files than a command holds. Repeating the request then removes the others.
+    digests = _resolve_digests(artifacts, body)[:MAX_REMOVED_FILES]
+    command = RemoveArtifacts(body.reason or "removed by an operator", digests)
     return await commit_deduplicated(call, command, body.request_id)
 
 
@@ -51,6 +53,8 @@ def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str,
     """Resolve each file name or digest prefix in the request to exactly one digest."""
     sorted_digests = sorted(artifact.digest for artifact in artifacts)
     imported: dict[str, list[str]] = {}
+    # One import of game records stores many files under one name.
+    queued_digests = {artifact.digest for artifact in artifacts if artifact.awaits_training is not None}
     for artifact in artifacts:
         if artifact.name and not artifact.job:
             imported.setdefault(artifact.name, []).append(artifact.digest)
@@ -67,7 +71,7 @@ def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str,
                 f"no {scope} matches {name!r}; specify at least {MIN_DIGITS} digits of a digest from "
                 "`ringrift-node artifacts list`, or the name of a file that was added with `games add`",
             )
-        if len(matches) > 1:
+        if len(matches) > 1 and not (name in imported and queued_digests.issuperset(matches)):
             raise Problem(Code.INVALID, f"{name!r} matches both {matches[0]} and {matches[1]}; specify the full digest")
         digests += matches
     return tuple(digests)

@@ -22,6 +22,7 @@ from itertools import zip_longest
 from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
+from ringrift_cluster.controllers.training import imported_games
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.throughput import count_games_fitting_memory
 from ringrift_cluster.controllers.work_items import (
@@ -54,6 +55,7 @@ from statemachine.models.training_states import (
 )
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_item_origin, has_purpose
 from statemachine.reasons import add_reason_code, get_item_reason_code
+from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Totals
 from statemachine.schema.training_lines import LineStep
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -83,6 +85,7 @@ def queue_training(state: State) -> list[Command]:
             commands += repair_unfinished_training(state, config, current_item)
             continue
         is_due = totals.untrained_game_count >= config.training.games_between or _may_repeat_training(state, key)
+        is_due = is_due or imported_games.is_starting_from_imports(state, key, totals)
         if not is_due or has_trained_last_generation(state, key):
             continue
         if not count_candidates_blocking_training(state, key, config):
@@ -151,6 +154,9 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if head is None or find_reason_training_must_wait(state, key) is not None:
         return []
+    import_generation = imported_games.plan_import_generation(state, key, config, totals)
+    if import_generation is not None:
+        totals = import_generation.totals
 
     progress_params = {
         "games_seen": str(totals.games),
@@ -187,8 +193,9 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     items.append(add_item_origin(state.cluster, training, origin))
     items += _build_items_after_training(state, config, training, origin)
 
-    window_games = count_window_games(config, totals)
-    first_item = _attach_training_window(state, items[0], window_games)
+    if import_generation is not None:
+        return [_attach_game_files(state, items[0], import_generation.files), *items[1:]]
+    first_item = _attach_training_window(state, items[0], count_window_games(config, totals))
     if first_item is None:
         return []
     return [first_item, *items[1:]]
@@ -251,6 +258,10 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
         if isinstance(item, AddWork4):
             return structs.replace(item, window_games=games)
         return AddWork3(**structs.asdict(item), window_games=games)
+    return _attach_game_files(state, item, imported_games.add_fading_imports(state, item.config, files, games))
+
+
+def _attach_game_files(state: State, item: AddWork, files: list[Artifact]) -> AddWork:
     inputs = build_numbered_game_file_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.extensions.autoscaler.costs import compute_rental_costs
 from statemachine.commands import Command
-from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.artifacts import ForgetArtifact, QueueGames
 from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
 from statemachine.commands.checkpoints import SaveCheckpoint2
 from statemachine.commands.jobs import CompleteJob, SaveCheckpoint
@@ -43,6 +43,8 @@ class FileOracle:
         self._training = training
         #: The game files that the cluster played, by digest, oldest first.
         self._played: dict[str, PlayedFile] = {}
+        #: The queued imports that no completed item has read.
+        self._unread_imports: set[str] = set()
         self._promotions: dict[str, Promotion] = {}
         #: The size of each config's training window at the end of the last step.
         self._windows: dict[str, int] = {}
@@ -68,6 +70,7 @@ class FileOracle:
     def observe_restore(self) -> None:
         """Forget what the restored cluster cannot know."""
         self._checkpoints.clear()
+        self._unread_imports &= self._world.state.artifacts.keys()
         branches = self._world.state.branches
         self._promotions = {
             key: promotion
@@ -119,9 +122,12 @@ class FileOracle:
             case CompleteJob(job=name):
                 job = state.jobs[name]
                 model = state.work[job.work].spec.model
+                self._unread_imports.difference_update(state.work[job.work].reads)
                 for output in job.outputs:
                     if output.kind == "games":
                         self._played[output.digest] = PlayedFile(job.config, output.counts["games"], model)
+            case QueueGames(digest=digest):
+                self._unread_imports.add(digest)
             case RegisterOrphan(digest=digest) if digest in self._played:
                 # Recovered games count as the newest. A further copy of a registered file changes nothing.
                 if state.artifacts[digest].created_at_ms == state.now_ms:
@@ -152,6 +158,7 @@ class FileOracle:
             )
             yield state.index.champions.get(key, ""), f"the champion of {key}"
             yield from ((digest, f"in the training window of {key}") for digest in self._list_window(key))
+        yield from ((digest, "an import that training has not read") for digest in self._unread_imports)
         yield from ((model.digest, "a pinned model") for model in state.models.values() if model.kept)
         yield from ((project.selected, "the selected code version") for project in state.projects().values())
         for name, plan in state.plans.items():

@@ -1,0 +1,98 @@
+"""Feeds the games that were imported for the built-in trainer to training, and then lets self-play replace them.
+
+Training takes a large import in generations of the usual size, as if self-play had delivered the games in that order.
+Its memory therefore does not depend on the size of the import, and the first model comes early.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import dropwhile
+
+from msgspec.structs import replace
+
+from statemachine.feature_levels import IMPORT_QUEUES
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.figures import Totals
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.window import is_from_collapsed_model, trainable_game_files
+from statemachine.work.window_size import count_games_of_largest_generation, count_window_games
+
+#: The most files that one training job takes from the queue, and that its window holds.
+MAX_QUEUED_FILES, MAX_WINDOW_FILES = 500, 1_000
+#: One imported game leaves the window for this many games of self-play.
+SELFPLAY_GAMES_PER_IMPORTED_GAME = 3
+
+
+@dataclass(frozen=True, slots=True)
+class ImportGeneration:
+    """A training job's share of the imported games."""
+
+    #: The window, oldest first.
+    files: list[Artifact]
+    #: The config's totals without the games that the job leaves for later jobs.
+    totals: Totals
+
+
+def is_starting_from_imports(state: State, key: str, totals: Totals) -> bool:
+    """Return whether a config that has not trained or not played yet has imported games to train on, however few."""
+    return not (totals.training_jobs and totals.selfplay_jobs) and (key, True) in state.index.queued_imports
+
+
+def plan_import_generation(state: State, key: str, config: GameConfig, totals: Totals) -> ImportGeneration | None:
+    """Return the next files of the queue with the games before them, or None if no queued file is available."""
+    if not state.cluster.supports(IMPORT_QUEUES):
+        return None
+    queued_files: list[Artifact] = []
+    games, max_games = 0, count_games_of_largest_generation(config)
+    last_seq = state.cluster.seq
+    for _, digest in state.index.queued_imports.get((key, True), ()):
+        file = state.artifacts[digest]
+        if is_artifact_unavailable(state, digest):
+            continue
+        if queued_files and (games + file.counts["games"] > max_games or len(queued_files) == MAX_QUEUED_FILES):
+            last_seq = queued_files[-1].seq
+            totals = replace(totals, games=min(totals.games_at_training + games, totals.games))
+            break
+        queued_files.append(file)
+        games += file.counts["games"]
+    if not queued_files:
+        return None
+    files, window_games = list(queued_files), count_window_games(config, totals)
+    for _, digest, _, count, _, _ in dropwhile(lambda entry: entry[0] > last_seq, trainable_game_files(state, key)):
+        if games >= window_games or len(files) == MAX_WINDOW_FILES:
+            break
+        if _is_usable(state, digest) and not state.artifacts[digest].awaits_training:
+            files.append(state.artifacts[digest])
+            games += count
+    return ImportGeneration(sorted(files, key=lambda file: file.seq), totals)
+
+
+def add_fading_imports(state: State, key: str, window: list[Artifact], window_games: int) -> list[Artifact]:
+    """Return a window with the imported games that self-play has not replaced yet, oldest first.
+
+    Without these games, the first generation of self-play would displace all imported games at once.
+    """
+    imports = state.index.queued_imports.get((key, False))
+    if not imports:
+        return window
+    newest_seq, _ = next(reversed(imports))
+    remaining_games: float = window_games
+    for seq, _, _, count, _, _ in trainable_game_files(state, key):
+        if seq <= newest_seq or remaining_games <= 0:
+            break
+        remaining_games -= count / SELFPLAY_GAMES_PER_IMPORTED_GAME
+    files = {file.digest: file for file in window}
+    for _, digest in reversed(imports):
+        if remaining_games <= 0 or len(files) >= MAX_WINDOW_FILES:
+            break
+        if _is_usable(state, digest):
+            files[digest] = state.artifacts[digest]
+            remaining_games -= files[digest].counts["games"]
+    return sorted(files.values(), key=lambda file: file.seq)
+
+
+def _is_usable(state: State, digest: str) -> bool:
+    return not is_artifact_unavailable(state, digest) and not is_from_collapsed_model(state, digest)
