@@ -110,7 +110,7 @@ _DTYPES: dict[str, type] = {
 _OPENSPIEL_DTYPES = _DTYPES | {"observation": np.float16, "choices": np.int32, "moves": np.int32}
 
 
-def write(path: Path, config: str, positions: Positions, openspiel: str = "") -> None:
+def write(path: Path, config: str, positions: Positions, openspiel: str = "", *, compression_level: int = 6) -> None:
     """Write one shard, of the OpenSpiel game ``openspiel`` if it is given. Equal positions produce identical bytes."""
     arrays: dict[str, Array] = {
         "format": np.array(OPENSPIEL_FORMAT if openspiel else FORMAT, np.int64),
@@ -122,14 +122,14 @@ def write(path: Path, config: str, positions: Positions, openspiel: str = "") ->
     for name, dtype in dtypes.items():
         arrays[name] = np.ascontiguousarray(getattr(positions, name).astype(dtype, copy=False))
     archive_buffer = io.BytesIO()
-    with zipfile.ZipFile(archive_buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=4) as archive:
+    with zipfile.ZipFile(archive_buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, array in arrays.items():
             array_buffer = io.BytesIO()
             np.lib.format.write_array(array_buffer, array, allow_pickle=False)
             # numpy.savez would store the current time in every archive member.
             entry = zipfile.ZipInfo(f"{name}.npy", date_time=_EPOCH)
             entry.compress_type = zipfile.ZIP_DEFLATED
-            archive.writestr(entry, array_buffer.getvalue())
+            archive.writestr(entry, array_buffer.getbuffer(), compresslevel=compression_level)
     write_atomically(path, archive_buffer.getvalue())
 
 

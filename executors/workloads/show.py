@@ -16,6 +16,7 @@ from executors.engines.positions import Position
 from executors.game_records import importer
 from executors.workloads import games, recorder, shards
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
+from executors.workloads.games.base import Array
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame
@@ -68,18 +69,24 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
         value = () if np.isnan(estimates[row]).any() else shares(np.roll(estimates[row], movers[row]))
         positions.append(replace(view.with_move(state, action, policy), value=value))
     positions[0] = replace(positions[0], appearance=view.appearance)
-    # Release 0.4.0 cut some games off early, as a draw, so the rules may still have a player to move.
-    return [*positions, replace(view.position(states[-1]), player=0, value=shares(game.scores(states[-1])[0]))]
+    # After a resignation, or in a game that release 0.4.0 cut off early, the rules still have a player to move.
+    outcome = np.roll(rows.score[-1], movers[-1])
+    return [*positions, replace(view.position(states[-1]), player=0, value=shares(outcome))]
 
 
-def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:
+def _restore_drop_game(game: DropK, rows: shards.Positions) -> tuple[Drop, Array]:
+    """Return the positions of one game, including the final one, and the actions between them."""
     states = game.restore(rows.observation)
     last_state = states.take(np.array([-1]))
     # The shard does not store the last action. Infer it: that action either won the game or filled the board.
     options = game.winning(last_state) if game.winning(last_state).any() else game.legal(last_state)
     action = np.argmax(np.where(options, 1 + rows.policy[-1:].astype(np.float32), 0), 1)
     states = Drop.join([states, game.step(last_state, action)])
-    actions = np.argmax(np.diff(states.heights, axis=0), 1)
+    return states, np.argmax(np.diff(states.heights, axis=0), 1)
+
+
+def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:
+    states, actions = _restore_drop_game(game, rows)
     movers = game.mover(states)
     estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
     outcome = np.roll(rows.score[-1], movers[-2])

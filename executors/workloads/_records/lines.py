@@ -1,0 +1,45 @@
+"""Reads and writes one game per line: the names of its moves, and optionally its result."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TextIO
+
+from executors.workloads._records.record import (
+    MAX_GAME_CHARACTERS,
+    PlayedGame,
+    Record,
+    check_game_size,
+    format_result,
+)
+
+#: Starts a comment at the start of a word. Within a word, it can mark a mate or distinguish two moves.
+_COMMENT = re.compile(r"(?:^|\s)#.*", re.DOTALL)
+_MOVE_NUMBER = re.compile(r"(?<!\S)[0-9]+\.+(?![0-9])")
+
+
+def read_lines(stream: TextIO) -> Iterator[str]:
+    """Yield the lines of a file. Raises GameImportError instead of reading an overlong line into memory."""
+    while line := stream.readline(MAX_GAME_CHARACTERS + 1):
+        check_game_size(len(line))
+        yield line.lstrip("\ufeff")  # Joining files can leave a byte order mark at the start of any line.
+
+
+def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
+    """Yield the place and the text of each game."""
+    for number, line in enumerate(read_lines(stream), 1):
+        if text := _COMMENT.sub("", line).strip():
+            yield f"line {number}", text
+
+
+def parse_game(text: str) -> Record:
+    """Raises GameImportError."""
+    words = _MOVE_NUMBER.sub(" ", text).split()
+    check_game_size(len(text), tokens=len(words))
+    return Record(words)
+
+
+def format_game(game: PlayedGame, player: str) -> str:
+    comment = f" # {player}" if player else ""
+    return f"{' '.join(game.moves)} {format_result(game.scores)}{comment}\n"

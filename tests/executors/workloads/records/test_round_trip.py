@@ -1,0 +1,87 @@
+"""An export imports again as the same games, and imported positions are those that self-play would record."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from executors.workloads import shards, show
+from executors.workloads._records import importing
+from executors.workloads._records.record import Reason
+from executors.workloads.contract import WorkloadError
+from tests.support.game_records import damage_text, export_shards, import_content, load_game, write_random_games
+
+GO = "go(board_size=4,komi=0.5)"
+CASES = [
+    *((rules, ".sgf") for rules in (GO, "hex(board_size=3,swap=true)", "hex(num_cols=5,num_rows=3)")),
+    *((rules, ".pgn") for rules in ("othello", "chess")),
+    *((rules, ".txt") for rules in (GO, "othello", "chess", "connect_four", "tic_tac_toe", "checkers", "mancala")),
+    *((rules, ".txt") for rules in ("amazons(board_size=6)", "quoridor(board_size=3,players=3)", "dots_and_boxes")),
+    *((key, ".txt") for key in ("connect4_2p", "hex8_3p", "square19_2p")),
+]
+
+
+@pytest.mark.parametrize(("rules", "suffix"), CASES)
+def test_an_export_imports_as_the_positions_that_were_played(tmp_path: Path, rules: str, suffix: str) -> None:
+    played_path = write_random_games(tmp_path / "played.npz", rules, 2 if rules == "chess" else 4)
+    imported = import_content(tmp_path, rules, export_shards(tmp_path, rules, [played_path], suffix, "mine g3"))
+    assert not imported.report.left_out
+    played, stored = (shards.read_for(path, load_game(rules)) for path in (played_path, *imported.shard_paths))
+    for column in (
+        "observation",
+        "score",
+        "game",
+        "ply",
+        *(("choices", "moves") if load_game(rules).openspiel else ()),
+    ):
+        assert np.array_equal(getattr(stored, column), getattr(played, column)), column
+    assert np.array_equal(stored.target, stored.score)
+    assert set(stored.policy.max(1)) == set(stored.policy.sum(1)) == {1}
+
+
+@pytest.mark.parametrize("rules", ["othello", "connect4_2p", "hex8_3p"])
+def test_a_game_with_a_random_opening_keeps_its_final_position(tmp_path: Path, rules: str) -> None:
+    played_path = write_random_games(tmp_path / "played.npz", rules, 5, opening_plies=12)
+    (stored_path,) = import_content(tmp_path, rules, export_shards(tmp_path, rules, [played_path], ".txt")).shard_paths
+    for number in range(1, 6):
+        assert show.read(stored_path, number)[-1] == show.read(played_path, number)[-1]
+
+
+@pytest.mark.parametrize(("rules", "suffix"), [(GO, ".sgf"), ("chess", ".pgn"), ("othello", ".txt")])
+def test_an_export_names_the_model_that_played(tmp_path: Path, rules: str, suffix: str) -> None:
+    played_path = write_random_games(tmp_path / "played.npz", rules, 1)
+    assert "mine g3" in export_shards(tmp_path, rules, [played_path], suffix, "mine g3")
+
+
+@pytest.mark.parametrize(("rules", "suffix"), [("othello", ".sgf"), (GO, ".pgn"), ("go(handicap=2)", ".sgf")])
+def test_a_format_that_cannot_hold_the_game_is_refused(tmp_path: Path, rules: str, suffix: str) -> None:
+    with pytest.raises(WorkloadError):
+        export_shards(tmp_path, rules, [], suffix)
+
+
+def test_the_result_of_a_resignation_is_shown(tmp_path: Path) -> None:
+    (path,) = import_content(tmp_path, "chess", "e4 e5 Nf3 1-0").shard_paths
+    assert show.read(path, 1)[-1].value == (0, 1)  # OpenSpiel's first player is Black.
+
+
+def test_games_are_divided_among_shards_of_a_bounded_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    text = export_shards(tmp_path, "othello", [write_random_games(tmp_path / "played.npz", "othello", 5)], ".txt")
+    monkeypatch.setattr(importing, "SHARD_BYTES", 100_000)
+    imported = import_content(tmp_path, "othello", text + text)
+    assert (len(imported.shard_paths), imported.lines) == (3, text.splitlines())
+    assert imported.report.left_out == {Reason.DUPLICATE: 5}
+
+
+@pytest.mark.parametrize(("rules", "suffix"), [(GO, ".sgf"), ("othello", ".pgn"), ("othello", ".txt")])
+def test_damage_to_one_game_never_raises_an_error_or_costs_a_distant_game(
+    tmp_path: Path, rules: str, suffix: str
+) -> None:
+    text = export_shards(tmp_path, rules, [write_random_games(tmp_path / "played.npz", rules, 4)], suffix)
+    intact_lines = import_content(tmp_path, rules, text).lines
+    generator, third = random.Random(0), len(text) // 3
+    for _ in range(15):
+        imported = import_content(tmp_path, rules, damage_text(text[:third], generator) + text[third:], f"g{suffix}")
+        assert imported.lines[-1] == intact_lines[-1]
