@@ -7,6 +7,7 @@ import hashlib
 import io
 import json
 import math
+import os
 import pickle
 import sys
 from collections.abc import Callable, Sequence
@@ -18,10 +19,12 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from executors.game_records.conversion import UNREADABLE_FILES_METRIC
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
 from executors.workloads._options import add_program_options
+from executors.workloads._readable_window import load_readable_window
 from executors.workloads._training_log import TrainingLog, format_metrics
 from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
     EXIT_OK,
@@ -50,6 +53,7 @@ CHECKPOINT = "training.pt"
 OPTIMIZER = "muon"
 GRADIENT_CLIP = 4.0
 MAX_SHARDS = 1_000_000
+MAX_REPORTED_FILES = 20
 VALIDATION_CHUNK = 1024
 LAST_RATE = 0.1  # Fraction of the learning rate that remains at the end of the cosine schedule.
 # Fraction of the steps used for warm-up. AdamW's first steps move every weight by the full learning rate, regardless of
@@ -295,7 +299,15 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         network, previous_steps = net.untrained(game, spec, args.seed), 0
     reservation = Reservation.read_from_job()
     window_bytes = reservation.window_bytes if reservation else None
-    window = Window.load(game, paths, args.validation_share, device, args.policy_temperature, window_bytes)
+
+    def load_window(files: Sequence[Path]) -> Window:
+        return Window.load(game, files, args.validation_share, device, args.policy_temperature, window_bytes)
+
+    window, unreadable_paths = load_readable_window(game, paths, load_window)
+    unreadable_names = " ".join(path.name for path in unreadable_paths[-MAX_REPORTED_FILES:])
+    file_metrics = {UNREADABLE_FILES_METRIC: unreadable_names} if unreadable_paths else {}
+    if window is None:
+        return _finish_without_training(args, group, previous_steps, file_metrics)
     if reservation and group.is_primary:
         for warning in reservation.list_warnings(window.omission, len(window)):
             print(warning, file=sys.stderr)
@@ -341,6 +353,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         **_run_optional_step("the diagnostics", no_metrics, condition, network, window),
         "positions": str(len(window)),
         "device": selected_device.name,
+        **file_metrics,
     }
     if window.omission:
         metrics["omitted_positions"] = str(window.omission.training_rows)
@@ -348,6 +361,21 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     print(f"Wrote model.pt: {format_metrics(metrics)}", flush=True)
     output = {"path": "model.pt", "kind": "model", "counts": {"steps": previous_steps + steps}}
     job.finish({"counts": trainer.counts, "metrics": metrics, "outputs": [output]})
+    return EXIT_OK
+
+
+def _finish_without_training(
+    args: argparse.Namespace, group: distributed.SingleProcess, steps: int, metrics: dict[str, str]
+) -> int:
+    """Return the initial model. If the job failed, self-play would wait for training and never replace the files."""
+    group.leave()
+    if not args.init or "RINGRIFT_SPEC" not in os.environ:
+        raise WorkloadError("No data file can be read; provide shards that self-play or `games add` has written.")
+    if group.is_primary:
+        job = Job.open(args.job_dir)
+        write_atomically(job.out / "model.pt", args.init.read_bytes())
+        output = {"path": "model.pt", "kind": "model", "counts": {"steps": steps}}
+        job.finish({"counts": {"steps": 0, "samples": 0}, "metrics": metrics, "outputs": [output]})
     return EXIT_OK
 
 

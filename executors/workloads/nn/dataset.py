@@ -108,6 +108,9 @@ class Window:
         Raises WorkloadError if a shard is missing or invalid, or if there are no positions.
         """
         sizes = [_measure_shard(path, game, share) for path in paths]
+        if not any(size.training_rows for size in sizes):
+            # All of a few imported games can fall into the validation set.
+            share, sizes = 0, [_measure_shard(path, game, 0) for path in paths]
         example = game.observe(game.start(1))[0]
 
         def load_shards(observation_bytes: int, *, is_packed: bool) -> Window:
