@@ -14,6 +14,7 @@ import shutil
 import sqlite3
 import zipfile
 import zlib
+from array import array
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -44,6 +45,8 @@ SKIP_IMPORTED = "already added"
 #: Location of a game's moves in RingRift databases and JSON Lines files.
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
 _PGN_TAG_LINE = re.compile(rb'\W{0,8}\[\w+ "[^"\n]*"\]\r?\n')
+#: NotImplementedError means that Python does not support the archive's compression method.
+_ARCHIVE_ERRORS = (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error)
 _ONE_GAME_PER_LINE = "write one game per line, for example with `jq -c '.[]'` for an array or `jq -c .` for objects"
 
 
@@ -170,6 +173,7 @@ def _inspect_non_database_game_file(
     if method:
         return GameFile(path, file_counts.count_records(path, method), {})
     if file_format is GameFileFormat.ZIP and (shard_info := inspect_npz_shard(path)):
+        _verify_archive(path)
         shard_config, games = shard_info
         return GameFile(path, games, {}) if shard_config == config else GameFile(path, 0, {SKIP_OTHER_CONFIG: games})
     if file_format is GameFileFormat.JSON and (rule is None or formats.get_output_rule_extension(rule) != ".json"):
@@ -369,8 +373,7 @@ def inspect_npz_shard(path: Path) -> tuple[str, int] | None:
     try:
         with zipfile.ZipFile(path) as archive:
             config, game = (_strip_npy_header(archive.read(f"{name}.npy")) for name in ("config", "game"))
-    # NotImplementedError means that Python does not support the archive's compression method.
-    except (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error):
+    except _ARCHIVE_ERRORS:
         return None
     # The rows of each game are contiguous.
     rows = memoryview(game).cast("q")
@@ -378,9 +381,39 @@ def inspect_npz_shard(path: Path) -> tuple[str, int] | None:
     return config.decode(errors="replace"), bool(rows) + game_changes
 
 
-def _strip_npy_header(array: bytes) -> bytes:
+def is_npz_shard(path: Path) -> bool:
+    try:
+        return formats.detect_format(formats.read_first_bytes(path)) is GameFileFormat.ZIP and bool(
+            inspect_npz_shard(path)
+        )
+    except OSError:
+        return False
+
+
+def read_distinct_seeds(path: Path) -> bytes:
+    """Return a shard's seeds as 64-bit integers, or b"" for another file. A converted game has its own seed."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            seeds = memoryview(_strip_npy_header(archive.read("seed.npy"))).cast("q")
+    except (TypeError, *_ARCHIVE_ERRORS):
+        return b""
+    return array("q", set(seeds)).tobytes()
+
+
+def _verify_archive(path: Path) -> None:
+    """Raise GameImportError unless every member of a ZIP archive has its checksum."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            is_intact = archive.testzip() is None
+    except _ARCHIVE_ERRORS:
+        is_intact = False
+    if not is_intact:
+        raise GameImportError("the archive is damaged; copy the file again from its source")
+
+
+def _strip_npy_header(member: bytes) -> bytes:
     """Return the data that follows the header of a version 1 NPY file."""
-    return array[10 + int.from_bytes(array[8:10], "little") :]
+    return member[10 + int.from_bytes(member[8:10], "little") :]
 
 
 def apportion_game_count_by_file_size(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:

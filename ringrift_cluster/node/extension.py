@@ -8,14 +8,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from ringrift_cluster.api.extension_parts import ExtensionParts
     from ringrift_cluster.client import Client
+    from ringrift_cluster.client._game_importer import GameImporter, GameImportSummary
     from ringrift_cluster.node.parts import ComponentFactory
     from ringrift_cluster.projects.code_versions import ProjectUpdateResult
     from ringrift_cluster.projects.setting_changes import Settings
+    from ringrift_cluster.protocol.outputs import Downloaded
 
 
 class Extension:
@@ -40,4 +42,12 @@ class Extension:
         self, client: Client, settings: Settings, path: Path | None, name: str, *, trial: bool | None
     ) -> ProjectUpdateResult | None:
         """Perform `projects update` if its arguments refer to a project of this feature. Raises BadProject."""
+        return None
+
+    def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:
+        """Perform `games add` if the feature reads the games of the importer's config."""
+        return None
+
+    def export_games(self, client: Client, config: str, path: Path, newest: int) -> Downloaded | None:
+        """Write a config's games as the records that `path` names, if the feature converts them. Raises OSError."""
         return None

@@ -9,7 +9,9 @@ from enum import StrEnum
 from pathlib import Path, PurePosixPath
 from typing import Annotated, BinaryIO, cast
 
+from executors.game_records.conversion import RECORD_SUFFIXES
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
@@ -151,9 +153,21 @@ def download_config_games(
     newest: Newest = 0,
     test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating match.")] = "",
 ) -> None:
-    """Download the stored games of a config."""
+    """Download the stored games of a config.
+
+    The games of the built-in learner are converted if --out ends in .sgf, .pgn or .txt.
+    """
     if not call.client.games(config, limit=1).files:
         exit_if_config_is_unknown(call.client, config)
+    names_records = Path(out).suffix.lower() in RECORD_SUFFIXES and not _is_directory(out)
+    if names_records and not test and kind is not GameFileKind.RECORDS:
+        with _report_write_errors(out):
+            path = Path(out).expanduser()
+            results = (extension.export_games(call.client, config, path, newest) for extension in get_extensions())
+            result = next(filter(None, results), None)
+        if result is not None:
+            _report_download_result(call, result, out)
+            return
     _download_games(call, out, config, test, cast("GamesKind | None", kind and kind.value), newest)
 
 

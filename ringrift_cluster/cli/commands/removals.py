@@ -19,7 +19,7 @@ def remove_games(
     """Permanently remove game files.
 
     Use this command for a file that training cannot read, for example. A training job that uses a removed file restarts
-    without it. The nodes delete the files, which cannot be undone.
+    without it. The nodes delete the files, which cannot be undone. One command removes at most 1,000 files.
     """
     call.emit(call.client.remove_games(config, *files, reason=reason), _format_removal_result)
 

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.live_area import LIVE_AREA
 
+BAR_WIDTH = 30
+
 
 @contextmanager
 def show_progress(*first_lines: str) -> Iterator[Callable[..., None]]:
@@ -23,3 +25,8 @@ def show_progress(*first_lines: str) -> Iterator[Callable[..., None]]:
         yield replace_lines
     finally:
         replace_lines()
+
+
+def format_progress_bar(done: int, total: int) -> str:
+    share = min(done / max(total, 1), 1)
+    return f"[{'#' * round(BAR_WIDTH * share):{BAR_WIDTH}}] {share:4.0%}"

@@ -7,13 +7,15 @@ from typing import TYPE_CHECKING
 from ringrift_cluster.node.extension import Extension
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from ringrift_cluster.api.extension_parts import ExtensionParts
     from ringrift_cluster.client import Client
+    from ringrift_cluster.client._game_importer import GameImporter, GameImportSummary
     from ringrift_cluster.projects.code_versions import ProjectUpdateResult
     from ringrift_cluster.projects.setting_changes import Settings
+    from ringrift_cluster.protocol.outputs import Downloaded
 
 
 class LearnerExtension(Extension):
@@ -31,8 +33,10 @@ class LearnerExtension(Extension):
     def load_parts(self) -> ExtensionParts:
         from ringrift_cluster.api.extension_parts import ExtensionParts
         from ringrift_cluster.extensions.learner.game_defects import find_game_defect_alerts, list_game_defects
+        from ringrift_cluster.extensions.learner.unreadable_games import find_unreadable_game_alerts
 
-        return ExtensionParts(alert_sources=[find_game_defect_alerts], config_checks=[list_game_defects])
+        alert_sources = [find_game_defect_alerts, find_unreadable_game_alerts]
+        return ExtensionParts(alert_sources=alert_sources, config_checks=[list_game_defects])
 
     def update_project(
         self, client: Client, settings: Settings, path: Path | None, name: str, *, trial: bool | None
@@ -40,3 +44,17 @@ class LearnerExtension(Extension):
         from ringrift_cluster.extensions.learner.game_module_update import update_if_game_project
 
         return update_if_game_project(client, settings, path, name, trial=trial)
+
+    def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:
+        from ringrift_cluster.extensions.learner.import_games import import_learner_games
+        from ringrift_cluster.extensions.learner.record_converter import find_learned_game
+
+        learned = find_learned_game(importer.client, importer.config)
+        return import_learner_games(importer, learned, paths) if learned else None
+
+    def export_games(self, client: Client, config: str, path: Path, newest: int) -> Downloaded | None:
+        from ringrift_cluster.extensions.learner.export_games import export_learner_games
+        from ringrift_cluster.extensions.learner.record_converter import find_learned_game
+
+        learned = find_learned_game(client, config.partition(".")[0])
+        return export_learner_games(client, learned, config, path, newest) if learned else None

@@ -83,6 +83,11 @@ def test_versions_that_would_be_called_alike_have_their_digests() -> None:
     assert mentions(labels[other], "b" * 12, other[:12])
 
 
+def seed_configs_with_own_trainer(cli: Any) -> None:
+    cli("settings", "seed", "fleet")
+    cli("settings", "change", "template/training", 'argv=["train", "{init}"]')
+
+
 @pytest.mark.parametrize("level", [GAME_IMPORTS - 1])
 def test_games_that_a_team_has_count_for_the_training_of_their_config(
     cli: Any, voter: FakeVoter, tmp_path: Path
@@ -92,7 +97,7 @@ def test_games_that_a_team_has_count_for_the_training_of_their_config(
     odd.write_bytes(b"\0")
     words = ("games", "add", "hex8_2p", str(old), str(odd), str(tmp_path / "none"))
     assert "hex8_2p" in cli(*words, code=5)
-    cli("settings", "seed", "fleet")
+    seed_configs_with_own_trainer(cli)
     assert mentions(cli(*words, code=1), GAME_IMPORTS, GAME_IMPORTS - 1)
     voter.commit_commands(STORING_VOTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     said = cli(*words)
@@ -111,7 +116,7 @@ def test_games_add_restores_missing_files_without_counting_them_again(
     plain, compressed = tmp_path / "plain.jsonl", tmp_path / "compressed.jsonl.gz"
     plain.write_text('{"moves": [1]}\n{"moves": [2]}\n')
     compressed.write_bytes(gzip.compress(b'{"moves": [3]}\n'))
-    cli("settings", "seed", "fleet")
+    seed_configs_with_own_trainer(cli)
     words = ("games", "add", "hex8_2p", str(plain), str(compressed), "--json")
     state = voter.machine.state
 

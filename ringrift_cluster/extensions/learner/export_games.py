@@ -1,0 +1,71 @@
+"""The part of `games get` that writes the shards of a config of the built-in trainer as SGF, PGN or lines of moves."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from executors.game_records.conversion import ExportRequest, Progress, SourceReport
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, fail
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
+from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.extensions.learner.record_converter import LearnedGame, open_converter
+from ringrift_cluster.protocol.games import GamesFile
+from ringrift_cluster.protocol.outputs import Downloaded
+
+
+def export_learner_games(client: Client, learned: LearnedGame, config: str, path: Path, newest: int) -> Downloaded:
+    """Write a config's games to `path`, oldest first, in the format of its extension. Raises OSError."""
+    files, missing_names, games = _list_files(client, config, newest), list[str](), 0
+    with open_converter(client, learned) as converter, write_via_draft_file(path) as draft:
+
+        def build_request(players_by_file: dict[str, str]) -> ExportRequest:
+            return ExportRequest(converter.game, config, players_by_file, path.suffix.lower(), str(converted_path))
+
+        converted_path = converter.folder / "games"
+        # An empty request refuses an unsuitable format before any download.
+        list(converter.send_request(build_request({})))
+        with show_progress() as show_lines:
+            downloads: dict[Path, GamesFile] = {}
+            for number, file in enumerate(files):
+                show_lines(f"{format_progress_bar(number, len(files))} downloaded")
+                try:
+                    client.download(file.file, converter.folder / file.file)
+                    downloads[converter.folder / file.file] = file
+                except NotFound:
+                    missing_names.append(file.name)
+            total_bytes = sum(download.stat().st_size for download in downloads)
+            players = {str(download): file.model and f"{config} {file.model}" for download, file in downloads.items()}
+            reports: list[SourceReport] = []
+            for message in converter.send_request(build_request(players)):
+                if isinstance(message, Progress):
+                    show_lines(f"{format_progress_bar(message.read_bytes, total_bytes)} converted")
+                elif isinstance(message, SourceReport):
+                    reports.append(message)
+        for file, report in zip(downloads.values(), reports, strict=True):
+            games += report.games
+            if report.error:
+                print_text(f"warning: games of file {file.file[:12]} are left out: {report.error}", err=True)
+        if not games and not missing_names:
+            raise fail(f"{config} has no stored games that can be read.", EXIT_NOT_FOUND)
+        if not games:
+            draft.unlink(missing_ok=True)
+            return Downloaded([], 0, 0, missing_names)
+        shutil.copyfile(converted_path, draft)
+        return Downloaded([str(path)], draft.stat().st_size, games, missing_names)
+
+
+def _list_files(client: Client, config: str, newest: int) -> list[GamesFile]:
+    """Return the newest files that contain at least `newest` games, or else all files, oldest first."""
+    files, games, after = list[GamesFile](), 0, ""
+    while True:
+        page = client.games(config, limit=1000, after=after, kind="games")
+        for file in page.files:
+            files.append(file)
+            games += file.games
+            if 0 < newest <= games:
+                return files[::-1]
+        if not (after := page.next):
+            return files[::-1]
