@@ -62,6 +62,7 @@ nav:
       - training/promote-models.md
       - training/use-model.md
       - training/import-export.md
+      - training/game-records.md
       - training/command-line.md
       - training/python-client.md
   - Operations guides:
@@ -101,6 +102,7 @@ nav:
       - reference/game-protocols.md
       - reference/openspiel.md
       - reference/learner-parameters.md
+      - reference/game-records.md
       - reference/matches.md
       - reference/node-configuration.md
       - reference/cluster-settings.md

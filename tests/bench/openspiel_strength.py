@@ -1,10 +1,13 @@
 """Compares the strength per CPU minute with that of release 0.5.0, and with GRhino or GNU Go.
 
     python -m tests.bench.openspiel_strength GAME [--directory DIR] [--seed 1] [--minutes 5] [--engine-games 100]
+    python -m tests.bench.openspiel_strength GAME --start-from RECORDS
 
 Each release trains in a real cluster of one voter and one follower with one CPU slot, with default settings. Minutes
 are the CPU time of both nodes and all their jobs. The two champions then play each other. For a match against the
 outside engine, the current code trains three times as long. All models search with 64 simulations.
+
+With --start-from, the current code trains with and without imported games instead. The import counts as CPU time.
 
 The champions are kept in DIR, and a training run whose champions are already there is not repeated.
 """
@@ -12,6 +15,7 @@ The champions are kept in DIR, and a training run whose champions are already th
 from __future__ import annotations
 
 import argparse
+import os
 import subprocess
 import sys
 import tempfile
@@ -38,7 +42,9 @@ POLL_S = 1
 LONG_RUN_FACTOR = 3
 
 
-def train_champions(key: str, rules: str, tree: Path, files_by_minutes: dict[float, Path]) -> None:
+def train_champions(
+    key: str, rules: str, tree: Path, files_by_minutes: dict[float, Path], records: Path | None = None
+) -> None:
     """Train with the code in `tree`, and save the champion after each number of CPU minutes."""
     with tempfile.TemporaryDirectory(prefix="strength-") as folder:
         cluster = TestCluster(Path(folder), voters=1, followers=1, cpu_slots=1)
@@ -56,10 +62,14 @@ def train_champions(key: str, rules: str, tree: Path, files_by_minutes: dict[flo
                 node.start()
             wait_until(lambda: voter.get("/status")["feature_level"] >= OPENSPIEL_GAMES, "the cluster's feature level")
             run_command("games", "create", key, "--openspiel", rules)
+            before_import = os.times()
+            if records:
+                run_command("games", "add", key, str(records))
+            import_seconds = sum(os.times()[2:4]) - sum(before_import[2:4])
             for minutes, path in sorted(files_by_minutes.items()):
-                while cpu_seconds(cluster) < 60 * minutes:
+                while cpu_seconds(cluster) + import_seconds < 60 * minutes:
                     time.sleep(POLL_S)  # The cluster trains in real time.
-                print(f"the champion after {cpu_seconds(cluster):.0f} CPU seconds:", flush=True)
+                print(f"the champion after {cpu_seconds(cluster) + import_seconds:.0f} CPU seconds:", flush=True)
                 run_command("models", "get", key, "--out", str(path))
             run_command("elo", key)
         finally:
@@ -93,6 +103,16 @@ def compare_releases(rules: str, directory: Path, seed: int, minutes: float, eng
         print(f"RESULT {longer.stem} against {result.opponent}: {result}", flush=True)
 
 
+def compare_starts(rules: str, directory: Path, seed: int, minutes: float, records: Path) -> None:
+    key = f"{KEY}{seed}"
+    imported, current = (directory / f"{name}-{seed}.pt" for name in ("imported", "current"))
+    for path, start in ((imported, records.resolve()), (current, None)):
+        if not path.exists():
+            train_champions(key, rules, ROOT, {minutes: path}, start)
+    result = play_models(games.load(key, rules), imported, current)
+    print(f"RESULT {imported.stem} against {current.stem}: {result}", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("game", help="such as othello or go(board_size=7)")
@@ -100,11 +120,15 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--engine-games", type=int, default=100, help="games against the outside engine; may be 0")
+    parser.add_argument("--start-from", type=Path, metavar="RECORDS", help="a file or directory for `games add`")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="champions-") as folder:
         directory = (args.directory or Path(folder)).resolve()
         directory.mkdir(parents=True, exist_ok=True)
-        compare_releases(args.game, directory, args.seed, args.minutes, args.engine_games)
+        if args.start_from:
+            compare_starts(args.game, directory, args.seed, args.minutes, args.start_from)
+        else:
+            compare_releases(args.game, directory, args.seed, args.minutes, args.engine_games)
 
 
 if __name__ == "__main__":
