@@ -38,7 +38,7 @@ ZSTANDARD = Compression("Zstandard", (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"),
 _COMPRESSIONS = (
     Compression("gzip", (b"\x1f\x8b",), "gzip -d", gzip.open),
     Compression("xz", (b"\xfd7zXZ\0",), "xz -d", lzma.LZMAFile),
-    Compression("bzip2", tuple(b"BZh%d" % level for level in range(1, 10)), "bzip2 -d", bz2.BZ2File),
+    Compression("bzip2", tuple(b"BZh%d" % level for level in range(1, 10)), "bzip2 -d", bz2.open),
     ZSTANDARD,
     Compression("ZIP", (b"PK\x03\x04",), "unzip"),
     Compression("LZ4", (b"\x04\x22\x4d\x18",), "lz4 -d"),

@@ -101,7 +101,8 @@ def _detect_suffix(head: bytes, encoding: str, name: str) -> str:
     file_format = file_formats.detect_format(head)
     if head[257:262] == b"ustar":
         raise GameImportError("the file is a tar archive; unpack it, and add the directory")
-    if any(pgn.TAG.match(line) for line in text.splitlines()) and not sgf.GAME_START.match(text.lstrip()):
+    text_before_sgf = _SGF_PROPERTY.split(text, 1)[0]
+    if any(pgn.TAG.match(line) for line in text_before_sgf.splitlines()):
         return PGN
     if file_format is not GameFileFormat.TEXT:
         raise GameImportError(f"the file is {file_format}; expected SGF, PGN, one line of moves per game, or NPZ")

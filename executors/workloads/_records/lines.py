@@ -9,9 +9,12 @@ from typing import TextIO
 from executors.workloads._records.record import (
     MAX_GAME_CHARACTERS,
     PlayedGame,
+    Reason,
     Record,
+    SkippedGameError,
     check_game_size,
     format_result,
+    quote,
 )
 
 #: Starts a comment at the start of a word. Within a word, it can mark a mate or distinguish two moves.
@@ -34,7 +37,10 @@ def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
 
 
 def parse_game(text: str) -> Record:
-    """Raises GameImportError."""
+    """Raises SkippedGameError and GameImportError."""
+    first_number = _MOVE_NUMBER.search(text)
+    if first_number and first_number[0].rstrip(".") != "1":
+        raise SkippedGameError(Reason.INCOMPLETE, f"the first move number is {quote(first_number[0])}")
     words = _MOVE_NUMBER.sub(" ", text).split()
     check_game_size(len(text), tokens=len(words))
     return Record(words)

@@ -85,11 +85,21 @@ class _ChessNames(MoveNames):
         if move is None:
             return None
         origin, target, promotion = move.groups("")
-        text = f"{origin}{target}{'=' if promotion else ''}{promotion.upper()}" if target else move[0]
         if len(origin) == 2 and origin.islower():
-            text = f"{origin}{target.lstrip('x')}{promotion.lower()}"
+            return self._find_uci_action(position, f"{origin}{target.lstrip('x')}{promotion.lower()}")
+        text = f"{origin}{target}{'=' if promotion else ''}{promotion.upper()}" if target else move[0]
         action: int = position.parse_move_to_action(text)
         return action
+
+    def _find_uci_action(self, position: Any, text: str) -> int | None:
+        """Compare with the legal moves, because OpenSpiel's own parser fails on an illegal move in this notation."""
+        import pyspiel
+
+        board = position.board()
+        actions = position.legal_actions()
+        return next(
+            (action for action in actions if pyspiel.chess.action_to_move(action, board).to_lan() == text), None
+        )
 
 
 def build_column_pattern(columns: int) -> re.Pattern[str]:

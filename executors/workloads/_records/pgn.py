@@ -24,11 +24,15 @@ TAG = re.compile(r'\s*\[\s*(\w++)\s*+"((?:[^"\\\n]|\\.|"(?![ \t]*\]))*+)"[ \t]*\
 _ENDINGS = ("1-0", "0-1", "1/2-1/2", "\u00bd-\u00bd", "*")
 _TOKEN = re.compile(r"\{[^}]*+\}?|;.*+|^%.*+|\$[0-9]++|[0-9]++\.++|[()}]|[^\s{}();$]++", re.MULTILINE)
 #: Annotations, and move numbers without a period.
-_IGNORED_WORD = re.compile(r"[0-9]+|[-+=/!?.~]+(?<!--)|e\.p\.|[^\x00-\x7f]+")
+_IGNORED_WORD = re.compile(r"[0-9]+|[-+=/!?.~\u00b1\u2213\u221e\u2a71\u2a72\u2026]+(?<!--)|e\.p\.")
+_MOVE_NUMBER = re.compile(r"([0-9]{1,9})\.+")
 _COMMENT_MARK = re.compile(r"[{};]")
 _CHESS_START = "rnbqkbnr/pppppppp/8/8/8/8/PPPPPPPP/RNBQKBNR w KQkq -"
 _STANDARD_VARIANTS = ("", "standard", "normal", "from position")
-_FORFEIT = re.compile(r"time|forfeit|abandon|infraction|disconnect|stalled|illegal|death|emergency", re.IGNORECASE)
+_FORFEIT = re.compile(
+    r"\b(time|timeout|forfeits?|abandoned|infraction|disconnect\w*|stalled|illegal|death|emergency)\b", re.IGNORECASE
+)
+_FINAL_FORFEIT_COMMENT = re.compile(r"\b(?:on time|forfeits)\b[^{}]{0,40}\}\s*+\S{0,7}\s*+\Z")
 _LINE_WIDTH = 79
 
 
@@ -36,22 +40,23 @@ def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
     """Yield the place and the text of each game. A game ends with its result, or where the next tags begin."""
     lines: list[str] = []
     first_line = characters = 0
+    first_tag = ""
     has_moves = is_in_comment = has_ended = False
     for number, line in enumerate(read_lines(stream), 1):
         if not line.strip() or (line.startswith("%") and not is_in_comment):
             continue
         tag = TAG.match(line)
-        # The first tag of a game also ends a comment that was never closed.
-        is_tag = tag is not None and (not is_in_comment or tag[1] == "Event")
-        repeats_tag = tag is not None and not has_moves and any(f"[{tag[1]} " in earlier for earlier in lines[:1])
-        if lines and (has_ended or (is_tag and (has_moves or repeats_tag))):
+        # Only the first tag of a game starts one, because a damaged tag looks like the beginning of the moves.
+        starts_game = tag is not None and (tag[1] == first_tag or (has_moves and tag[1] == "Event") or not first_tag)
+        if lines and (has_ended or starts_game):
             yield f"line {first_line}", "".join(lines)
             lines, characters, has_moves, is_in_comment = [], 0, False, False
-        first_line = first_line if lines else number
+        if not lines:
+            first_line, first_tag = number, tag[1] if tag else ""
         lines.append(line)
         characters += len(line)
         check_game_size(characters, tokens=len(lines))
-        if not is_tag:
+        if tag is None or is_in_comment:
             has_moves = True
             is_in_comment = _ends_in_comment(line, starts_in_comment=is_in_comment)
         has_ended = not is_in_comment and ";" not in line and line.split()[-1] in _ENDINGS
@@ -77,26 +82,33 @@ def parse_game(text: str, game_name: str) -> Record:
         raise SkippedGameError(Reason.OTHER_GAME, f"the variant is {quote(tags['variant'])}")
     if tags.get("fen") and (game_name != "chess" or not tags["fen"].startswith(_CHESS_START)):
         raise SkippedGameError(Reason.SETUP, f"the game starts from {quote(tags['fen'])}")
-    moves = _read_main_line(text[position:])
+    moves = _read_main_line(text[position:], checks_numbers=game_name == "chess")
     ending = moves.pop() if moves and (moves[-1] in _ENDINGS or parse_result(moves[-1])) else ""
     results = set(filter(None, map(parse_result, (ending, tags.get("result", "").replace(" ", "")))))
     if len(results) > 1:
         raise SkippedGameError(Reason.WRONG_RESULT, f"the tag says {tags['result']}, but the moves end with {ending}")
-    doubt = Reason.FORFEIT if _FORFEIT.search(tags.get("termination", "")) else None if ending else Reason.INCOMPLETE
+    is_forfeit = _FORFEIT.search(tags.get("termination", "")) or _FINAL_FORFEIT_COMMENT.search(text)
+    doubt = Reason.FORFEIT if is_forfeit else None if ending else Reason.INCOMPLETE
     return Record(moves, next(iter(results), None), doubt)
 
 
-def _read_main_line(movetext: str) -> list[str]:
+def _read_main_line(movetext: str, *, checks_numbers: bool) -> list[str]:
+    """Return the moves and the result. In Othello, the numbers of the moves may or may not count the passes."""
     words: list[str] = []
     depth = 0
     for count, match in enumerate(_TOKEN.finditer(movetext)):
-        token = match[0]
-        depth += (token == "(") - (token == ")")  # noqa: S105 - a part of the text
+        word = match[0]
+        depth += (word == "(") - (word == ")")
         check_game_size(0, depth, count)
-        if depth < 0 or token == "}" or (token[0] == "{" and token[-1] != "}"):  # noqa: S105
-            raise SkippedGameError(Reason.UNREADABLE, f"{quote(token[0])} has no counterpart")
-        if not depth and token[0] not in "{;%$)" and token[-1] != "." and not _IGNORED_WORD.fullmatch(token):
-            words.append(token)
+        if depth < 0 or word == "}" or (word[0] == "{" and word[-1] != "}"):
+            raise SkippedGameError(Reason.UNREADABLE, f"{quote(word[0])} has no counterpart")
+        if depth or word[0] in "{;%$)" or _IGNORED_WORD.fullmatch(word):
+            continue
+        number = _MOVE_NUMBER.fullmatch(word)
+        if number is None:
+            words.append(word.rstrip("."))
+        elif checks_numbers and int(number[1]) != len(words) // 2 + 1:
+            raise SkippedGameError(Reason.UNREADABLE, f"the number {word} follows {len(words)} moves")
     if depth:
         raise SkippedGameError(Reason.UNREADABLE, "a variation is not closed")
     return words

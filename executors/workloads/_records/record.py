@@ -96,7 +96,8 @@ def decide_scores(record: Record, stated: Scores | None, final: Scores | None, p
             raise SkippedGameError(Reason.WRONG_RESULT, detail)
         return final
     if record.doubt or stated is None:
-        raise SkippedGameError(record.doubt or Reason.NO_RESULT, "the moves do not end the game")
+        cause = "the record names a time loss or a forfeit, and " if record.doubt is Reason.FORFEIT else ""
+        raise SkippedGameError(record.doubt or Reason.NO_RESULT, f"{cause}the moves do not end the game")
     return stated
 
 

@@ -32,6 +32,11 @@ _COLORS = "BW"
 _SWAP, _SWAP_PIECES, _SWAP_SIDES = "swap", "swap-pieces", "swap-sides"
 _WIN = re.compile(r"([BW])(?:lack|hite)?\s*(?:\+\s*(.*))?", re.IGNORECASE)
 _HEX_CELL = re.compile(r"([a-z])([1-9][0-9]?)")
+_RESIGNATION = re.compile(r"(r|res|resign\w*)?\.?", re.IGNORECASE)
+#: In an unknown encoding, this backslash may be the second byte of a character.
+_DOUBTFUL_ESCAPE = re.compile(r"[^\x00-\x7f]\\\]")
+#: A value that was cut off ends with the first property of the next game.
+_SWALLOWED_START = re.compile(rb"\(\s*+;\s*+[A-Za-z]++\[[^\[\]]*+\Z")
 _DRAWS = ("0", "draw", "jigo", "d")
 _TERRITORY_RULES = re.compile(r"jap|jp|kor", re.IGNORECASE)
 #: Counting territory instead of area changes the margin by this much.
@@ -103,8 +108,9 @@ def parse_game(text: str, rules: Rules) -> Record:
     # Some programs write the properties of the game in a later node.
     values = {name: _decode_value(node[name]) for node in reversed(nodes) for name in node}
     _check_rules(values, rules)
-    if setup := next((name for name in ("AB", "AW", "AE") if values.get(name)), ""):
-        raise SkippedGameError(Reason.SETUP, f"the game has {setup}[{quote(values[setup])[1:-1]}]")
+    for name in ("AB", "AW", "AE"):
+        if any(value.strip() for node in nodes for value in node.get(name, ())):
+            raise SkippedGameError(Reason.SETUP, f"the property {name} changes the board")
     turns = [(color, _decode_value(node[color]).lower()) for node in nodes for color in _COLORS if color in node]
     scores = _parse_result(values, rules)
     if turns and turns[-1][1] in ("resign", "forfeit"):
@@ -123,13 +129,15 @@ def parse_game(text: str, rules: Rules) -> Record:
     for ply, (color, _) in enumerate(turns):
         if color != _COLORS[ply % 2]:
             raise SkippedGameError(Reason.ILLEGAL_MOVE, f"move {ply + 1} is by {color}, who is not to move")
-    moves = [_name_go_move(point, rules) if rules.name == "go" else point for _, point in turns]
+    moves = [_name_go_move(point, rules) if rules.name == "go" else _check_hex_move(point) for _, point in turns]
     return Record(moves, scores, has_agreed_result=rules.name == "go")
 
 
 def _parse_main_line(text: str) -> list[_Node]:
     from sgfmill import sgf_grammar  # The built-in games need no SGF, and their extra lacks this library.
 
+    if "\ufffd" in text and _DOUBTFUL_ESCAPE.search(text):
+        raise SkippedGameError(Reason.UNREADABLE, "the end of a text is unclear; declare the file's encoding with CA")
     try:
         tree: Any = sgf_grammar.parse_sgf_game(text.encode(errors="replace"))
     except ValueError as error:
@@ -138,6 +146,13 @@ def _parse_main_line(text: str) -> list[_Node]:
     first_move = next((index for index, node in enumerate(nodes) if "B" in node or "W" in node), len(nodes))
     if any(name in node for node in nodes[first_move + 1 :] for name in _ROOT_PROPERTIES):
         raise SkippedGameError(Reason.UNREADABLE, "another game begins among the moves")
+    if any(_SWALLOWED_START.search(value) for node in nodes for values in node.values() for value in values):
+        raise SkippedGameError(Reason.UNREADABLE, "another game begins within a property")
+    if any("" in node for node in nodes):
+        raise SkippedGameError(Reason.UNREADABLE, "the name of a property has no capital letter")
+    for name in ("SZ", "KM", "RE"):
+        if len({value.strip() for node in nodes for value in node.get(name, ())}) > 1:
+            raise SkippedGameError(Reason.UNREADABLE, f"the property {name} has several values")
     if any(len(node.get("B", ())) + len(node.get("W", ())) > 1 for node in nodes):
         raise SkippedGameError(Reason.UNREADABLE, "a node has several moves")
     return nodes
@@ -176,9 +191,10 @@ def _parse_result(values: dict[str, str], rules: Rules) -> Scores | None:
     if win is None and text.lower() not in _DRAWS:
         return None
     way = (win[2] or "") if win else "0"
-    if way.lower().startswith(("t", "f")):
-        raise SkippedGameError(Reason.FORFEIT, f"the result is {quote(text)}")
     margin = _parse_number(way)
+    if not _RESIGNATION.fullmatch(way) and (margin is None or margin < 0):
+        reason = Reason.FORFEIT if way[:1].isalpha() else Reason.NO_RESULT
+        raise SkippedGameError(reason, f"the result is {quote(text)}")
     is_close = margin is not None and margin <= _SCORING_DIFFERENCE
     if rules.name == "go" and is_close and _TERRITORY_RULES.match(values.get("RU", "")):
         raise SkippedGameError(Reason.OTHER_RULES, f"area scoring may change the result {quote(text)}")
@@ -195,10 +211,10 @@ def _translate_swap(turns: _Turns, scores: Scores | None, rules: Rules) -> tuple
     OpenSpiel's swap replaces the first stone with its mirror image in the other color. Players can instead exchange
     sides, which leaves the board as it is. Programs disagree about the names, so the next move decides.
     """
-    if len(turns) < 3 or turns[1][1] not in (_SWAP, _SWAP_PIECES, _SWAP_SIDES):
+    if len(turns) < 2 or turns[1][1] not in (_SWAP, _SWAP_PIECES, _SWAP_SIDES):
         return turns, scores
     first_turn, (_, word), *later_turns = turns
-    exchanges_sides = word == _SWAP_SIDES or later_turns[0][0] == "W"
+    exchanges_sides = later_turns[0][0] == "W" if later_turns else word == _SWAP_SIDES
     if exchanges_sides == rules.has_swap:
         if rules.rows != rules.columns:
             raise SkippedGameError(Reason.OTHER_RULES, "the swap mirrors a board that is not square")
@@ -212,6 +228,12 @@ def _mirror_cell(name: str) -> str:
     if cell is None or int(cell[2]) > len(ascii_lowercase):
         raise SkippedGameError(Reason.ILLEGAL_MOVE, f"{quote(name)} is not a cell of the board")
     return f"{ascii_lowercase[int(cell[2]) - 1]}{ascii_lowercase.index(cell[1]) + 1}"
+
+
+def _check_hex_move(name: str) -> str:
+    if name != _SWAP and not _HEX_CELL.fullmatch(name):
+        raise SkippedGameError(Reason.ILLEGAL_MOVE, f"{quote(name)} is not a cell of the board")
+    return name
 
 
 def _name_go_move(point: str, rules: Rules) -> str:
