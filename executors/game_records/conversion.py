@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+SHARD_SUFFIX = ".npz"
 SGF, PGN, MOVE_LINES = ".sgf", ".pgn", ".txt"
 #: The extensions of the formats that games are converted from and to.
 RECORD_SUFFIXES = (SGF, PGN, MOVE_LINES)

@@ -6,6 +6,7 @@ from itertools import pairwise
 
 from msgspec import structs
 
+from executors.game_records.conversion import UNREADABLE_FILES_METRIC
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.jobs.templates import parse_config_key
 from executors.results import summary
@@ -54,7 +55,9 @@ def parse_and_validate_result_file(
         except ValueError as error:
             return build_no_output_failure(f"{error}; fix the program or the template's `summary` pattern")
     missing_counts = [name for name in template.require_counts if not result_file.counts.get(name)]
-    if missing_counts:
+    # The built-in trainer takes no steps if it can read none of its files. Failing would stop self-play as well.
+    has_omitted_all_files = missing_counts == ["steps"] and UNREADABLE_FILES_METRIC in result_file.metrics
+    if missing_counts and not has_omitted_all_files:
         return build_no_output_failure(
             f"the job reported no {', '.join(missing_counts)}, but the template requires a nonzero count"
         )

@@ -6,6 +6,7 @@ from bisect import bisect_left
 
 from fastapi import APIRouter
 
+from executors.game_records.conversion import SHARD_SUFFIX
 from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
@@ -63,7 +64,8 @@ def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str,
         prefix = name.lower()
         first = bisect_left(sorted_digests, prefix)
         by_digest = [digest for digest in sorted_digests[first : first + 2] if digest.startswith(prefix)]
-        matches = imported.get(name) or (by_digest if len(prefix) >= MIN_DIGITS else [])
+        converted = [digest for digest in imported.get(f"{name}{SHARD_SUFFIX}", ()) if digest in queued_digests]
+        matches = imported.get(name) or converted or (by_digest if len(prefix) >= MIN_DIGITS else [])
         if not matches:
             scope = f"{body.kind} file".strip() + (f" of {body.config}" if body.config else "")
             raise Problem(
@@ -71,7 +73,7 @@ def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str,
                 f"no {scope} matches {name!r}; specify at least {MIN_DIGITS} digits of a digest from "
                 "`ringrift-node artifacts list`, or the name of a file that was added with `games add`",
             )
-        if len(matches) > 1 and not (name in imported and queued_digests.issuperset(matches)):
+        if len(matches) > 1 and (matches is by_digest or not queued_digests.issuperset(matches)):
             raise Problem(Code.INVALID, f"{name!r} matches both {matches[0]} and {matches[1]}; specify the full digest")
         digests += matches
     return tuple(digests)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from executors.game_records import importer
 from executors.game_records.conversion import (
     RECORD_SUFFIXES,
+    SHARD_SUFFIX,
     ImportRequest,
     Progress,
     ShardReady,
@@ -26,7 +27,6 @@ from ringrift_cluster.client import NotFound
 from ringrift_cluster.client._game_importer import FileImportResult, GameImporter, GameImportSummary
 from ringrift_cluster.extensions.learner.record_converter import Converter, LearnedGame, open_converter
 
-SHARD_SUFFIX = ".npz"
 #: The extensions of the files that are taken from a directory.
 _SUFFIXES = (*RECORD_SUFFIXES, ".sgfs", SHARD_SUFFIX)
 _OTHER_FILES = "files of other types"

@@ -139,7 +139,7 @@ def test_every_everyday_question_is_answered_by_its_command(
 
     monkeypatch.chdir(tmp_path)
     (tmp_path / "old").mkdir()
-    (tmp_path / "old/old.db").write_text("1 2 3 1 2 3 1 2 3 1\n1212121\n")
+    (tmp_path / "old/old.db").write_text("1 5 9 1 5 9 1 5 9 1\n")
     outputs = {}
     for command in documented_commands():
         if command.startswith(NOT_RUN):
