@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from io import BufferedIOBase
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any
 
 #: The number of bytes that `detect_compression` needs.
 SIGNATURE_BYTES = 6
@@ -29,8 +29,8 @@ class Compression:
     signatures: tuple[bytes, ...]
     #: The command with which a user decompresses a file.
     command: str
-    #: Opens a file for reading its decompressed content. None if the standard library cannot.
-    opener: Callable[[Path | BinaryIO], BufferedIOBase] | None = None
+    #: Opens a path or a binary file for reading its decompressed content. None if the standard library cannot.
+    opener: Callable[[Any], BufferedIOBase] | None = None
 
 
 # pzstd starts a file with a skippable frame.
@@ -38,7 +38,7 @@ ZSTANDARD = Compression("Zstandard", (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"),
 _COMPRESSIONS = (
     Compression("gzip", (b"\x1f\x8b",), "gzip -d", gzip.open),
     Compression("xz", (b"\xfd7zXZ\0",), "xz -d", lzma.LZMAFile),
-    Compression("bzip2", tuple(b"BZh%d" % level for level in range(1, 10)), "bzip2 -d", bz2.open),
+    Compression("bzip2", tuple(b"BZh%d" % level for level in range(1, 10)), "bzip2 -d", bz2.BZ2File),
     ZSTANDARD,
     Compression("ZIP", (b"PK\x03\x04",), "unzip"),
     Compression("LZ4", (b"\x04\x22\x4d\x18",), "lz4 -d"),

@@ -35,7 +35,8 @@ def test_a_damaged_file_that_fills_the_window_stops_neither_training_nor_self_pl
             return sorted(items, key=lambda item: item["seq"])
 
         run("pause")
-        run("configs", "create", "game", "--openspiel", HEX, "channels=4", "games_between=16", "window_games=16")
+        sizes = ("channels=4", "games_between=16", "window_games=16", "ahead_games=32", "games_per_job=16")
+        run("configs", "create", "game", "--openspiel", HEX, *sizes)
         with Client(node.url) as client:
             client.add_games(damaged_path, "game", 200)
         run("games", "add", "game", str(tmp_path / "club.sgf"))
