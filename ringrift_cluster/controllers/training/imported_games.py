@@ -11,7 +11,9 @@ from itertools import dropwhile
 
 from msgspec.structs import replace
 
+from statemachine import queries
 from statemachine.feature_levels import IMPORT_QUEUES
+from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
@@ -24,6 +26,8 @@ from statemachine.work.window_size import count_games_of_largest_generation, cou
 MAX_QUEUED_FILES, MAX_WINDOW_FILES = 500, 1_000
 #: One imported game leaves the window for this many games of self-play.
 SELFPLAY_GAMES_PER_IMPORTED_GAME = 3
+#: The longest time for which the next generation of an import lets a model's baseline check go first.
+MAX_CHECK_WAIT_MS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,20 @@ class ImportGeneration:
 def is_starting_from_imports(state: State, key: str, totals: Totals) -> bool:
     """Return whether a config that has not trained or not played yet has imported games to train on, however few."""
     return not (totals.training_jobs and totals.selfplay_jobs) and (key, True) in state.index.queued_imports
+
+
+def waits_for_baseline_check(state: State, key: str, config: GameConfig) -> bool:
+    """Return whether the next generation of an import lets the check of the newest model start first.
+
+    On a single slot, training jobs would otherwise follow each other, and no model would be tested before the end.
+    """
+    candidates = queries.candidate_digests(state, key)
+    if (key, True) not in state.index.queued_imports or not candidates or not config.gate.baselines:
+        return False
+    if state.now_ms - state.models[candidates[-1]].created_at_ms >= MAX_CHECK_WAIT_MS:
+        return False
+    checks, _ = list_validation_items_and_next_name(state, key, candidates[-1])
+    return not any(check.grants for check in checks)
 
 
 def plan_import_generation(state: State, key: str, config: GameConfig, totals: Totals) -> ImportGeneration | None:

@@ -88,6 +88,8 @@ def queue_training(state: State) -> list[Command]:
         is_due = is_due or imported_games.is_starting_from_imports(state, key, totals)
         if not is_due or has_trained_last_generation(state, key):
             continue
+        if imported_games.waits_for_baseline_check(state, key, config):
+            continue
         if not count_candidates_blocking_training(state, key, config):
             commands += build_training_items(state, key, config, totals)
     return commands

@@ -7,8 +7,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.training.imported_games import MAX_CHECK_WAIT_MS
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands.artifacts import AddGames, AddHolder, QueueGames, RemoveArtifacts
 from statemachine.commands.work import AddWork
@@ -31,14 +33,15 @@ GAMES_BETWEEN = 20
 MAX_GENERATION = BUCKET_CAPACITY * GAMES_BETWEEN
 
 
-def build_cluster() -> StateMachineCluster:
+def build_cluster(baselines: tuple[str, ...] = ()) -> StateMachineCluster:
     """Return a config that has never played, and that takes one step for each new game."""
     cluster = playing(games_between=GAMES_BETWEEN, steps_per_thousand_games=1_000, max_candidates=16)
     cluster.apply_steps(AddHolder(digest_of("m0"), "a"))
     config = cluster.state.configs()[CONFIG]
     selfplay = replace(config.selfplay, ahead_games=2 * GAMES_BETWEEN)
     training = replace(config.training, params_by_games={0: {"rate": "high"}, 150: {"rate": "low"}})
-    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, selfplay=selfplay, training=training)))
+    config = replace(config, selfplay=selfplay, training=training, gate=replace(config.gate, baselines=baselines))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     return cluster
 
 
@@ -120,6 +123,21 @@ def test_a_file_leaves_the_queue_only_when_the_pipeline_has_trained_on_it() -> N
     train(cluster)
     cluster.apply_steps(QueueGames(digests[0], 9, CONFIG, "a", GAMES_BETWEEN))
     assert (list_waiting_files(cluster), cluster.state.totals[CONFIG].games) == ([], GAMES_BETWEEN)
+
+
+@pytest.mark.parametrize("has_node_for_check", [True, False])
+def test_the_next_generation_briefly_lets_the_check_of_a_model_go_first(has_node_for_check: bool) -> None:
+    cluster = build_cluster(baselines=("random",))
+    queue_files(cluster, [MAX_GENERATION] * 2)
+    model = digest_of(train(cluster).work)
+    assert train(cluster) is None
+    if has_node_for_check:
+        (check,) = (item for item in advance_candidate_baseline_checks(cluster.state) if isinstance(item, AddWork))
+        assert model in [file.digest for file in check.inputs]
+        cluster.apply_steps(check, assign_work(check.work, "a"))
+    else:
+        cluster.advance_time(MAX_CHECK_WAIT_MS, beating=("a",))
+    assert queue_training(cluster.state)
 
 
 def test_a_removed_file_leaves_the_queue() -> None:
