@@ -20,7 +20,7 @@ IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/worklo
 	tests/ringrift_cluster/extensions/autoscaler/test_terminate_command.py
 # Tests that run each program of the learner, the int8 conversion and the export.
 LEARNER_TESTS := $(addprefix tests/executors/workloads/,test_openspiel.py test_selfplay.py test_training.py \
-	test_evaluation.py test_export.py test_cma_es.py nn/test_second_architecture.py)
+	test_evaluation.py test_export.py test_cma_es.py nn/test_second_architecture.py records)
 # The tests of the agent, and the other tests that run a live agent.
 AGENT_TESTS = tests/executors/agent \
 	$(sort $(shell grep -rlE --exclude-dir=agent --include='test_*.py' 'run_agent_node|AgentNode|run_ssh_gateway' tests))

@@ -20,11 +20,11 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
     """Write a config's games to `path`, oldest first, in the format of its extension. Raises OSError."""
     files, missing_names, games = _list_files(client, config, newest), list[str](), 0
     with open_converter(client, learned) as converter, write_via_draft_file(path) as draft:
+        converted_path = converter.folder / "games"
 
         def build_request(players_by_file: dict[str, str]) -> ExportRequest:
             return ExportRequest(converter.game, config, players_by_file, path.suffix.lower(), str(converted_path))
 
-        converted_path = converter.folder / "games"
         # An empty request refuses an unsuitable format before any download.
         list(converter.send_request(build_request({})))
         with show_progress() as show_lines:
@@ -51,7 +51,6 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
         if not games and not missing_names:
             raise fail(f"{config} has no stored games that can be read.", EXIT_NOT_FOUND)
         if not games:
-            draft.unlink(missing_ok=True)
             return Downloaded([], 0, 0, missing_names)
         shutil.copyfile(converted_path, draft)
         return Downloaded([str(path)], draft.stat().st_size, games, missing_names)
