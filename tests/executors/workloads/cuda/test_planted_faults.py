@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -186,8 +187,12 @@ def test_each_check_passes_without_a_fault(
 
 @LONG
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
-def test_a_planted_fault_is_caught(fault: Fault, source_root: Path, tmp_path: Path) -> None:
+def test_a_planted_fault_is_caught(
+    fault: Fault, source_root: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     path = source_root / "executors/workloads" / fault.file
     path.write_text(plant_fault(fault, path.read_text()))
-    with pytest.raises((CudaCallError, AssertionError), match=fault.error):
+    with pytest.raises((CudaCallError, AssertionError)) as failure:
         run_check(fault.check, fault.needs_openspiel, source_root, tmp_path)
+    # An optional step of training prints its error, and the check then fails because the step's metrics are missing.
+    assert re.search(fault.error, f"{failure.value}\n{capfd.readouterr().err}")
