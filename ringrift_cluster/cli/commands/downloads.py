@@ -9,7 +9,6 @@ from enum import StrEnum
 from pathlib import Path, PurePosixPath
 from typing import Annotated, BinaryIO, cast
 
-from executors.game_records.conversion import RECORD_SUFFIXES
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import (
@@ -157,6 +156,8 @@ def download_config_games(
 
     The games of the built-in learner are converted if --out ends in .sgf, .pgn or .txt.
     """
+    from executors.game_records.conversion import RECORD_SUFFIXES  # The other commands of this module start faster.
+
     if not call.client.games(config, limit=1).files:
         exit_if_config_is_unknown(call.client, config)
     names_records = Path(out).suffix.lower() in RECORD_SUFFIXES and not _is_directory(out)
