@@ -45,7 +45,8 @@ SKIP_IMPORTED = "already added"
 #: Location of a game's moves in RingRift databases and JSON Lines files.
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
 _PGN_TAG_LINE = re.compile(rb'\W{0,8}\[\w+ "[^"\n]*"\]\r?\n')
-#: NotImplementedError means that Python does not support the archive's compression method.
+#: The errors of an unreadable archive. zipfile raises NotImplementedError if damage has changed a member's compression
+#: method to an unknown one. The trainer could not read such a file either.
 _ARCHIVE_ERRORS = (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error)
 _ONE_GAME_PER_LINE = "write one game per line, for example with `jq -c '.[]'` for an array or `jq -c .` for objects"
 
