@@ -22,8 +22,8 @@ from statemachine.work.availability import is_artifact_unavailable
 from statemachine.work.window import is_from_collapsed_model, trainable_game_files
 from statemachine.work.window_size import count_games_of_largest_generation, count_window_games
 
-#: The most files that one training job takes from the queue, and that its window holds.
-MAX_QUEUED_FILES, MAX_WINDOW_FILES = 500, 1_000
+#: The most game files that a training item lists as inputs. `AddWork` allows 1,024 inputs.
+MAX_FILES = 1_000
 #: One imported game leaves the window for this many games of self-play.
 SELFPLAY_GAMES_PER_IMPORTED_GAME = 3
 #: The longest time for which the next generation of an import lets a model's baseline check go first.
@@ -42,7 +42,10 @@ class ImportGeneration:
 
 def is_starting_from_imports(state: State, key: str, totals: Totals) -> bool:
     """Return whether a config that has not trained or not played yet has imported games to train on, however few."""
-    return not (totals.training_jobs and totals.selfplay_jobs) and (key, True) in state.index.queued_imports
+    if totals.training_jobs and totals.selfplay_jobs:
+        return False
+    queue = state.index.queued_imports.get((key, True), ())
+    return any(not is_artifact_unavailable(state, digest) for _, digest in queue)
 
 
 def waits_for_baseline_check(state: State, key: str, config: GameConfig) -> bool:
@@ -70,7 +73,8 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
         file = state.artifacts[digest]
         if is_artifact_unavailable(state, digest):
             continue
-        if queued_files and (games + file.counts["games"] > max_games or len(queued_files) == MAX_QUEUED_FILES):
+        # Half of the inputs remain for the games before the queued files.
+        if queued_files and (games + file.counts["games"] > max_games or 2 * len(queued_files) >= MAX_FILES):
             last_seq = queued_files[-1].seq
             totals = replace(totals, games=min(totals.games_at_training + games, totals.games))
             break
@@ -80,7 +84,7 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
         return None
     files, window_games = list(queued_files), count_window_games(config, totals)
     for _, digest, _, count, _, _ in dropwhile(lambda entry: entry[0] > last_seq, trainable_game_files(state, key)):
-        if games >= window_games or len(files) == MAX_WINDOW_FILES:
+        if games >= window_games or len(files) == MAX_FILES:
             break
         if _is_usable(state, digest) and not state.artifacts[digest].awaits_training:
             files.append(state.artifacts[digest])
@@ -104,7 +108,7 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
         remaining_games -= count / SELFPLAY_GAMES_PER_IMPORTED_GAME
     files = {file.digest: file for file in window}
     for _, digest in reversed(imports):
-        if remaining_games <= 0 or len(files) >= MAX_WINDOW_FILES:
+        if remaining_games <= 0 or len(files) >= MAX_FILES:
             break
         if _is_usable(state, digest):
             files[digest] = state.artifacts[digest]

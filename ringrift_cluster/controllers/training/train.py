@@ -66,8 +66,6 @@ from statemachine.work import chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
 from statemachine.work.window_size import count_games_of_generation, count_window_games
 
-#: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
-MAX_FILES = 1_000
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
@@ -256,7 +254,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     files = select_training_window(state, item.config, games, only_available=True)
     if not files:
         return None
-    if len(files) > MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
+    if len(files) > imported_games.MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
         if isinstance(item, AddWork4):
             return structs.replace(item, window_games=games)
         return AddWork3(**structs.asdict(item), window_games=games)
@@ -264,7 +262,8 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
 
 
 def _attach_game_files(state: State, item: AddWork, files: list[Artifact]) -> AddWork:
-    inputs = build_numbered_game_file_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
+    newest_digests = [file.digest for file in files[-imported_games.MAX_FILES :]]
+    inputs = build_numbered_game_file_inputs(state.artifacts, newest_digests)
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 

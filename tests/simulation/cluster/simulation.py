@@ -55,7 +55,7 @@ THRESHOLDS = {
     "statemachine.indexes.sorted_tuples._MAX_BLOCK_SIZE": 8,
     "statemachine.deletion.config_rows.PURGE_BATCH_ROWS": 10,
     "statemachine.machine.MAX_DEADLINES_PER_ENTRY": 3,
-    "ringrift_cluster.controllers.training.train.MAX_FILES": 8,
+    "ringrift_cluster.controllers.training.imported_games.MAX_FILES": 8,
     "ringrift_cluster.controllers.garbage_collection.MAX_EXPIRED": 15,
     "ringrift_cluster.scheduler.placement.MAX_PLACEMENTS": 6,
     "ringrift_cluster.scheduler.node_selection.MAX_TIED_NODES": 2,

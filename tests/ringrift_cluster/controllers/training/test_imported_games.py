@@ -108,6 +108,7 @@ def test_a_file_on_an_unreachable_node_is_read_when_the_node_returns() -> None:
     present = queue_files(cluster, [GAMES_BETWEEN])
     cluster.advance_time(200_000, beating=("a",))
     assert list_files(train(cluster)) == present
+    assert train(cluster) is None
     assert away in FileNeeds(cluster.state).collect_needed_games(CONFIG)
     cluster.apply_steps(join_node("b", incarnation=2))
     play(cluster, "g0", "g1")
