@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
 from statemachine import queries
 from statemachine.commands import Command
-from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.matches import VoidNodeMatches
@@ -28,6 +28,7 @@ from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting, digest_of
 
+QUEUED_FILES = 4
 REASON = "a user asked for it"
 #: More GPU memory than any machine has or any provider offers.
 MISTYPED_VRAM_BYTES = 400 * GIB
@@ -140,10 +141,14 @@ class Users:
             self._send(StopJob(job.job, job.fence, REASON))
 
     def import_games(self) -> None:
-        digest = digest_of(f"import {self._world.next_serial()}")
-        self._storage.store(self._world.machines["voter"], [digest])
-        games = self._rng.choice((50, 4 * WINDOW_GAMES))
-        self._send(AddGames(digest, 1_000, self._rng.choice(CONFIGS), "voter", games))
+        """Add one file for a user's trainer, or queue several files as for the built-in trainer."""
+        serial = self._world.next_serial()
+        command, file_count = (QueueGames, QUEUED_FILES) if serial % 2 else (AddGames, 1)
+        digests = [digest_of(f"import {serial} {number}") for number in range(file_count)]
+        self._storage.store(self._world.machines["voter"], digests)
+        games, key = self._rng.choice((50, 4 * WINDOW_GAMES)), self._rng.choice(CONFIGS)
+        for digest in digests:
+            self._send(command(digest, 1_000, key, "voter", games))
 
     def _remove_files(self) -> None:
         """Remove a game file. If the champion is named too, the command is refused after its first deletion."""

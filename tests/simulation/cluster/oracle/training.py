@@ -177,7 +177,7 @@ class TrainingOracle:
             self._change_lines(key).start_line(model)
             return
         if line is None:
-            self._lines[key].current.other_champions.add(model)
+            self._change_lines(key).current.other_champions.add(model)
         is_other_line = line is not None and line is not self._lines[key].current
         if is_other_line and (
             follows_champion or (is_chosen and replaced not in line.models and self._can_resume(line))
@@ -265,7 +265,11 @@ class TrainingOracle:
     def observe_restore(self) -> None:
         """Give up the lines that have changed since the backup, which is the limit "A restore forgets decisions"."""
         state, first_new_index = self._world.state, self._world.cluster.machine.index
-        self._promoted_models = {key: row.taken_over.champion for key, row in state.branches.items() if row.taken_over}
+        self._promoted_models = {
+            key: row.taken_over.champion
+            for key, row in state.branches.items()
+            if row.taken_over and row.taken_over.model is not None
+        }
         self._lines_at_start.clear()
         for key, index in self._changed_at_index.items():
             if index >= first_new_index:
