@@ -11,7 +11,7 @@ from statemachine.types import Short
 
 
 class FileRemoval(DeduplicatedRequest, frozen=True, kw_only=True):
-    """Files to remove. Either all of them are removed, or none."""
+    """Files to remove. Either all of them are removed, or none. More than 1,000 files are removed 1,000 at a time."""
 
     #: Each entry is a sha256, a prefix of at least 8 digits, or the name under which games were added.
     files: Annotated[

@@ -10,7 +10,7 @@ from executors.game_records.conversion import SHARD_SUFFIX
 from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.removals import FileRemoval
@@ -36,10 +36,17 @@ async def remove_artifacts(call: CurrentCall, body: Body[FileRemoval]) -> Outcom
     """
     view = View(consistency=Consistency.LINEARIZABLE)
     artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
-    # A name can stand for more files than a command holds. Repeating the request then removes the others.
-    digests = _resolve_digests(artifacts, body)[:MAX_REMOVED_FILES]
-    command = RemoveArtifacts(body.reason or "removed by an operator", digests)
-    return await commit_deduplicated(call, command, body.request_id)
+    digests = tuple(dict.fromkeys(_resolve_digests(artifacts, body)))
+    reason = body.reason or "removed by an operator"
+    # The name of a large import stands for more files than one command holds.
+    *earlier_commands, last_command = (
+        RemoveArtifacts(reason, digests[start : start + MAX_REMOVED_FILES])
+        for start in range(0, len(digests), MAX_REMOVED_FILES)
+    )
+    outcomes = [await commit_command(call, command) for command in earlier_commands]
+    outcomes.append(await commit_deduplicated(call, last_command, body.request_id))
+    lists = {name: [value for outcome in outcomes for value in outcome.result[name]] for name in outcomes[0].result}
+    return Outcome(lists, outcomes[-1].index)
 
 
 def _list_removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:

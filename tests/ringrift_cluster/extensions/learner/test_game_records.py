@@ -10,6 +10,7 @@ import pytest
 
 from executors.game_rules.trial_reports import TrialReport
 from executors.workloads import shards
+from ringrift_cluster.api.routes import removals
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.learner import game_trials, record_converter
@@ -39,7 +40,9 @@ def list_game_files(cluster: Cluster) -> list[Artifact]:
     return [file for file in cluster.voter.machine.state.artifacts.values() if file.kind == "games"]
 
 
-def test_a_directory_is_imported_once_exported_and_removed_by_its_name(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_directory_is_imported_once_exported_and_removed_by_its_name(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     create_go_config(cluster)
     folder = tmp_path / "club"
     files = {"a.sgf": format_game("aa") + format_game("bb", 0), "2020/b.SGF": format_game("cc"), "empty.sgf": ""}
@@ -64,7 +67,8 @@ def test_a_directory_is_imported_once_exported_and_removed_by_its_name(cluster: 
     cluster.run("games", "get", "game", "--out", tmp_path / "all.pgn", code=EXIT_USAGE)
     assert not list(tmp_path.glob("all.pgn*"))
     cluster.run("games", "add", "game", tmp_path / "all.sgf", code=EXIT_REFUSED)
-    cluster.run("games", "remove", "game", summary["stored_as"])
+    monkeypatch.setattr(removals, "MAX_REMOVED_FILES", 1)
+    assert len(cluster.run("games", "remove", "game", summary["stored_as"])["result"]["removed"]) == 2
     assert (list_game_files(cluster), cluster.voter.machine.state.totals["game"].games) == ([], 0)
 
 
