@@ -1,0 +1,297 @@
+"""Routes that upload an artifact to this node, as a whole or in chunks."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from typing import Annotated
+
+from fastapi import APIRouter
+from msgspec import Meta, Struct
+
+from executors.engines.learner_checks import uses_builtin_trainer
+from executors.storage.download import write_stream_chunks
+from executors.storage.errors import FileTooLarge, WrongDigest
+from executors.storage.reservations import NoRoom
+from executors.storage.upload import TARGET_HEADER, QuotaExceeded, UploadBusy, WrongUploadOffset
+from ringrift_cluster.api.authorizer import ANONYMOUS, has_proof
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.dependencies import NODE, CurrentCall, Query
+from ringrift_cluster.api.feature_levels import find_feature_level_errors
+from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.routes.artifacts import validate_digest
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.writes import commit_command
+from ringrift_cluster.protocol.artifacts import (
+    Received,
+    Stored,
+)
+from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
+from statemachine.commands import Command
+from statemachine.commands.artifacts import (
+    AddGames,
+    AddHolder,
+    AddInitialModel,
+    AddModel,
+    QueueGames,
+    RegisterArtifact,
+)
+from statemachine.errors import Code
+from statemachine.feature_levels import IMPORT_QUEUES
+from statemachine.replica import caller_authorization
+from statemachine.state import State
+from statemachine.types import MAX_COUNT, Scope
+
+router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+
+_CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
+_SIZE_ONLY_RANGE = re.compile(r"bytes \*/([0-9]{1,18})")
+
+
+class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    kind: Annotated[
+        str,
+        Meta(
+            max_length=128,
+            description="Kind of a new artifact, such as model or games. Not needed for a copy of a known artifact.",
+        ),
+    ] = ""
+    config: Annotated[str, Meta(max_length=64, description="Config that the artifact belongs to, if any.")] = ""
+    staged: Annotated[
+        bool, Meta(description="Store an output that its job has not reported yet, without registering it.")
+    ] = False
+    games: Annotated[
+        int,
+        Meta(ge=0, le=MAX_COUNT, description="For kind `games`: number of games to add to the config as newly played."),
+    ] = 0
+    name: Annotated[
+        str,
+        Meta(max_length=256, description="File name of games or of a model. Its extension identifies the format."),
+    ] = ""
+    initial: Annotated[
+        bool, Meta(description="For kind `model`: the model is untrained, so it is `g0` if its config has no model.")
+    ] = False
+
+
+@router.get("/artifacts/{digest}/upload", dependencies=[NODE], responses=declare_error_codes(Code.CONFLICT))
+async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
+    """Get the number of bytes received for an upload.
+
+    To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
+
+    A request with the header `Ringrift-Target: NODE` is rejected by every other node.
+    """
+    target, own_node_id = call.header(TARGET_HEADER.encode()), call.services.replica.status().node_id
+    if target not in ("", own_node_id):
+        raise Problem(
+            Code.CONFLICT,
+            f"this address leads to node {own_node_id}, not to {target[:128]}; give that node a `bind` and `advertise` "
+            "address that other nodes can reach",
+        )
+    files = call.services.files
+    will_fetch = files.will_fetch(validate_digest(digest))
+    if not _is_registered_artifact(call.services, digest):
+        # The sender of a job's output relies on a stored file instead of uploading it again.
+        await asyncio.to_thread(files.blobs.keep_file_if_already_stored, digest)
+
+    def read_progress() -> Received:
+        # A download ends with a rename, so look for it before looking for the stored file.
+        fetched_bytes = files.uploads.count_fetched_bytes(digest)
+        if files.blobs.path(digest) is not None:
+            return Received(0, True)
+        received_bytes = files.uploads.count_received_bytes(digest, _get_uploader_name(call))
+        return Received(received_bytes, False, fetched_bytes, will_fetch)
+
+    return await asyncio.to_thread(read_progress)
+
+
+@router.put(
+    "/artifacts/{digest}",
+    status_code=201,
+    dependencies=[NODE],
+    responses={202: {}, **declare_error_codes("digest_mismatch", "no_room", "out_of_step")},
+    openapi_extra=declare_binary_body("application/octet-stream"),
+)
+async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
+    """Upload an artifact to this node.
+
+    The contents are verified against the digest before the artifact is registered. An `initial` model requires the
+    `admin` scope, and so does a model with a `name` on a follower.
+
+    To upload in chunks, send the chunks in order with `Content-Range: bytes FIRST-LAST/SIZE`. A 202 response reports
+    the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
+    body to request verification. Partial uploads from different clients are stored separately.
+    """
+    validate_digest(digest)
+    services = call.services
+    await _validate_upload_query(call, digest, query)
+    if services.files.blobs.path(digest) is None:
+        if _parse_content_range(call) and not (query.kind or query.staged or _is_registered_artifact(services, digest)):
+            # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
+            raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later or set `kind`")
+        progress = await _receive_upload(call, digest)
+        if progress is not None:
+            call.status = 202
+            return progress
+    path = services.files.blobs.path(digest)
+    if path is None:
+        raise Problem("unexpected", f"artifact {digest} was stored but is missing from this node's artifact store")
+    size = path.stat().st_size
+    if query.staged:
+        await asyncio.to_thread(services.files.blobs.keep_file_if_already_stored, digest)
+        services.files.expect_listing(digest)
+        call.status = 202
+        return Received(size, True)
+    node = services.replica.status().node_id
+    named_model = AddModel(digest, size, query.config, node, query.name)
+    if _is_registered_artifact(services, digest) and not query.kind:
+        command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
+    elif query.games:
+        is_queued = await read_state(call, lambda state: _queues_imported_games(state, query.config))
+        command = (QueueGames if is_queued else AddGames)(digest, size, query.config, node, query.games, query.name)
+    elif query.initial:
+        command = AddInitialModel(digest, size, query.config, node, query.name)
+    elif query.kind == "model" and query.name and not await find_feature_level_errors(call, [named_model]):
+        command = named_model
+    else:
+        kind = query.kind or "file"
+        command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
+    # The node registers its copy under its own identity, but a follower's token is not enough to add a model.
+    if not (command.required_scope is Scope.ADMIN and call.caller.scope is Scope.ADMIN):
+        call.caller = ANONYMOUS
+        caller_authorization.set("")
+    outcome = await commit_command(call, command)
+    services.files.blobs.mark_as_listed([digest])
+    is_new = not isinstance(command, AddHolder) and bool(outcome.result)
+    return Stored(digest, size, is_new, outcome.index)
+
+
+async def _validate_upload_query(call: RequestContext, digest: str, query: UploadQuery) -> None:
+    """Raise Problem before the node receives gigabytes that it would then reject."""
+    if has_proof(call):
+        if query.kind:
+            raise Problem("unauthorized", "a node's proof cannot register an artifact; omit `kind`, or send a token")
+        if not query.staged and not _is_registered_artifact(call.services, digest):
+            raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later")
+    if query.staged and (query.kind or query.config or query.games):
+        raise Problem(
+            Code.INVALID, "a staged upload is described by its job's result; omit `kind`, `config` and `games`"
+        )
+    commands: list[Command] = []
+    if query.games:
+        if query.kind != "games" or not query.config:
+            raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
+        commands.append(AddGames(digest, 0, query.config, "node", query.games))
+    if query.initial:
+        if query.kind != "model" or not query.config:
+            raise Problem(Code.INVALID, "the `initial` parameter requires `kind=model` and a `config`")
+        call.authorize(Scope.ADMIN)
+        commands.append(AddInitialModel(digest, 0, query.config, "node", query.name))
+    if commands and (level_errors := await find_feature_level_errors(call, commands)):
+        raise Problem(Code.INVALID, level_errors[0])
+    is_named_model = query.kind == "model" and query.name
+    if is_named_model and call.caller.scope is not Scope.ADMIN and call.services.replica.status().role == "follower":
+        named_model = AddModel(digest, 0, query.config, "node", query.name)
+        if not await find_feature_level_errors(call, [named_model]):
+            raise Problem(
+                "forbidden",
+                f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
+                "only for scope admin; omit `name`, or upload the model to a voter",
+            )
+
+
+def _queues_imported_games(state: State, key: str) -> bool:
+    config = state.stored_configs.get(key)
+    if config is None or key in state.branches or not state.cluster.supports(IMPORT_QUEUES):
+        return False
+    return uses_builtin_trainer(config, state.template(config.training.stage.template))
+
+
+def _is_registered_artifact(services: Services, digest: str) -> bool:
+    state = services.replica.live_state()
+    return state is not None and digest in state.artifacts
+
+
+async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
+    """Write the request body to the store. Return the progress if more chunks are expected. Raises Problem."""
+    chunk_range = _parse_content_range(call)
+    quota = call.services.limits.upload_bytes
+    content_length = call.header(b"content-length")
+    body_bytes = int(content_length) if content_length.isdigit() else 0
+    total = chunk_range[1] if chunk_range else body_bytes
+    if total > quota:
+        raise Problem("too_large", f"the file is {total} bytes, which exceeds the upload limit of {quota} bytes")
+    uploads = call.services.files.uploads
+    try:
+        if chunk_range is None:
+            await _receive_complete_file(call, digest, total, quota)
+            return None
+        received, stored = await uploads.receive_chunk(
+            digest, _get_uploader_name(call), chunk_range[0], chunk_range[1], _read_body_chunks(call)
+        )
+    except (QuotaExceeded, NoRoom) as error:
+        raise Problem("no_room", str(error)) from None
+    except UploadBusy as error:
+        raise Problem("busy", str(error)) from None
+    except WrongUploadOffset as error:
+        raise Problem("out_of_step", str(error)) from None
+    except FileTooLarge as error:
+        raise Problem("too_large", str(error)) from None
+    except WrongDigest as error:
+        raise Problem("digest_mismatch", str(error)) from None
+    if stored:
+        return None
+    return Received(received, False, await asyncio.to_thread(uploads.count_fetched_bytes, digest))
+
+
+def _parse_content_range(call: RequestContext) -> tuple[int, int] | None:
+    """Parse `Content-Range` into (chunk offset, total file size). Return None if the upload is not chunked."""
+    content_range = call.header(b"content-range")
+    if not content_range:
+        return None
+    if size_only := _SIZE_ONLY_RANGE.fullmatch(content_range):
+        return int(size_only[1]), int(size_only[1])
+    match = _CONTENT_RANGE.fullmatch(content_range)
+    first, last, size = (int(part) for part in match.groups()) if match else (1, 0, 0)
+    if not first <= last < size or str(last - first + 1) != call.header(b"content-length"):
+        raise Problem(
+            Code.INVALID,
+            "invalid Content-Range: expected `bytes FIRST-LAST/SIZE` with a range that matches Content-Length, "
+            "or `bytes */SIZE`",
+        )
+    return first, size
+
+
+def _get_uploader_name(call: RequestContext) -> str:
+    return call.caller.peer or call.caller.name
+
+
+async def _read_body_chunks(call: RequestContext) -> AsyncIterator[bytes]:
+    while True:
+        message = await call.receive()
+        if message["type"] == "http.disconnect":
+            raise ClientDisconnected
+        yield message.get("body", b"")
+        if not message.get("more_body", False):
+            return
+
+
+async def _receive_complete_file(call: RequestContext, digest: str, size_bytes: int, quota: int) -> None:
+    """Stream a complete file from the request body to the store. `size_bytes` is 0 if the size is unknown.
+
+    Raises QuotaExceeded, NoRoom, FileTooLarge and WrongDigest.
+    """
+    files = call.services.files
+    writer = await asyncio.to_thread(files.blobs.writer, quota, is_result=False)
+    try:
+        await files.blobs.free_quota_for_file(size_bytes, writer.path)
+        files.uploads.check_quota(size_bytes, writer.path)
+        await files.blobs.make_room(writer.reservation, size_bytes)
+        await write_stream_chunks(_read_body_chunks(call), writer.write, asyncio.to_thread)
+        await asyncio.to_thread(writer.commit, digest)
+    except BaseException:
+        await asyncio.to_thread(writer.abandon)
+        raise
