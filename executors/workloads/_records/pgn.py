@@ -46,9 +46,9 @@ def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
     first_tag = ""
     has_moves = is_in_comment = has_ended = False
     for number, line in enumerate(read_lines(stream), 1):
-        if not line.strip() or (line.startswith("%") and not is_in_comment):
+        if line.isspace() or not line or (line[0] == "%" and not is_in_comment):
             continue
-        tag = TAG.match(line)
+        tag = TAG.match(line) if "[" in line else None
         # Only the first tag of a game starts one, because a damaged tag looks like the beginning of the moves.
         starts_game = tag is not None and (tag[1] == first_tag or (has_moves and tag[1] == "Event") or not first_tag)
         if lines and (has_ended or starts_game):
@@ -61,7 +61,8 @@ def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
         check_game_size(characters, tokens=len(lines))
         if tag is None or is_in_comment:
             has_moves = True
-            is_in_comment = _ends_in_comment(line, starts_in_comment=is_in_comment)
+            if is_in_comment or "{" in line:
+                is_in_comment = _ends_in_comment(line, starts_in_comment=is_in_comment)
         has_ended = not is_in_comment and ";" not in line and line.split()[-1] in _ENDINGS
     if lines:
         yield f"line {first_line}", "".join(lines)
@@ -99,10 +100,15 @@ def _read_main_line(movetext: str, *, checks_numbers: bool) -> list[str]:
     """Return the moves and the result. In Othello, the numbers of the moves may or may not count the passes."""
     words: list[str] = []
     depth = 0
-    for count, match in enumerate(_TOKEN.finditer(movetext)):
-        word = match[0]
+    tokens = _TOKEN.findall(movetext)
+    check_game_size(0, tokens=len(tokens))
+    for word in tokens:
+        # Most words of a large collection are plain moves.
+        if not depth and word[0].isalpha() and word[-1].isdigit():
+            words.append(word)
+            continue
         depth += (word == "(") - (word == ")")
-        check_game_size(0, depth, count)
+        check_game_size(0, depth)
         if depth < 0 or word == "}" or (word[0] == "{" and word[-1] != "}"):
             raise SkippedGameError(Reason.UNREADABLE, f"{quote(word[0])} has no counterpart")
         if depth or word[0] in "{;%$)" or _IGNORED_WORD.fullmatch(word):
