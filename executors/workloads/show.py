@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from executors.engines.positions import Position
 from executors.game_records import importer
 from executors.workloads import games, recorder, shards
+from executors.workloads._drop_replay import restore_drop_game
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
-from executors.workloads.games.base import Array
-from executors.workloads.games.dropk import Drop, DropK
+from executors.workloads.games.dropk import DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.games.openspiel_view import OpenSpielView
@@ -74,19 +74,8 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
     return [*positions, replace(view.position(states[-1]), player=0, value=shares(outcome))]
 
 
-def _restore_drop_game(game: DropK, rows: shards.Positions) -> tuple[Drop, Array]:
-    """Return the positions of one game, including the final one, and the actions between them."""
-    states = game.restore(rows.observation)
-    last_state = states.take(np.array([-1]))
-    # The shard does not store the last action. Infer it: that action either won the game or filled the board.
-    options = game.winning(last_state) if game.winning(last_state).any() else game.legal(last_state)
-    action = np.argmax(np.where(options, 1 + rows.policy[-1:].astype(np.float32), 0), 1)
-    states = Drop.join([states, game.step(last_state, action)])
-    return states, np.argmax(np.diff(states.heights, axis=0), 1)
-
-
 def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:
-    states, actions = _restore_drop_game(game, rows)
+    states, actions = restore_drop_game(game, rows)
     movers = game.mover(states)
     estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
     outcome = np.roll(rows.score[-1], movers[-2])

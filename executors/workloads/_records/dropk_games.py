@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from executors.workloads._drop_replay import restore_drop_game
 from executors.workloads._records.move_names import build_column_pattern, split_joined_moves
 from executors.workloads._records.record import (
     PlayedGame,
@@ -17,7 +18,6 @@ from executors.workloads._records.record import (
 from executors.workloads.games import boards
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.shards import Positions
-from executors.workloads.show import _restore_drop_game
 
 #: The most partial openings that are tried to find an order for the discs of a random opening.
 _MAX_OPENING_STEPS = 100_000
@@ -62,7 +62,7 @@ class DropKGames:
 
     def read_played_game(self, rows: Positions) -> PlayedGame:
         """Return the game that consists of these rows of a shard. Raises SkippedGameError."""
-        states, actions = _restore_drop_game(self._game, rows)
+        states, actions = restore_drop_game(self._game, rows)
         moves = [str(action + 1) for action in (*self._order_opening(states), *actions.tolist())]
         return PlayedGame(moves, self._read_scores(states.take(np.array([-1]))))
 
