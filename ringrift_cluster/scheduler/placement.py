@@ -1,7 +1,8 @@
 """Assigns pending work items to nodes, most urgent item first.
 
 There is one queue for each (work type, config) pair, ordered by priority and then by age. A scheduling pass first
-reserves resources for training jobs. It then repeatedly takes the most urgent of the items at the heads of the queues.
+places the commands of `run` that outrank the pipeline, and reserves resources for training jobs. It then repeatedly
+takes the most urgent of the items at the heads of the queues.
 Items on the critical path come first (see `critical_path`), then items within their fair share (see `fair_share`). Ties
 are broken by priority, and then by the lowest usage relative to the share.
 
@@ -45,7 +46,7 @@ from ringrift_cluster.scheduler.training_placement import (
 from statemachine.commands import Command
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import Work
+from statemachine.schema.work import COMMAND_WORK_TYPE, Work
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
@@ -187,11 +188,26 @@ class SchedulingPass:
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.is_artifact_unavailable = cache(partial(availability.is_artifact_unavailable, state))
-        reservations = reserve_resources_for_training(state, nodes.for_reservations, self.balance)
-        self.reserved_training = {training.work for training, _ in reservations}
-        for training, allocation in reservations:
+        self._place_urgent_commands()
+        for training, allocation in reserve_resources_for_training(state, nodes.for_reservations, self.balance):
             # If jobs must finish first, the resources that they free are not assigned to other items.
             self.place_or_reserve(training, allocation)
+        #: The items that were served before the queues are scanned.
+        self.served_first = set(self.allocations)
+
+    def _place_urgent_commands(self) -> None:
+        """Give free resources to the commands that a person waits for, before training can take them."""
+        group = self.state.index.group(COMMAND_WORK_TYPE, "")
+        for _, _, name in islice(group.queue if group is not None else (), MAX_PLACEMENTS):
+            item = self.state.work[name]
+            if self.balance.get_urgency_ignoring_shares(item).critical_rank is not CriticalPathRank.VERDICT:
+                break
+            # The scan of the queues must still find the item blocked, so that it gets a reservation.
+            is_ready = item.command and self.is_runnable(item)
+            allocation = self.find_best_allocation(item, unmet=set()) if is_ready else None
+            for job in self.place_or_reserve(item, allocation) if allocation is not None else ():
+                self.balance.charge_job(job)
+                self._reservation_offers.set_planned_jobs(job.peer, self._offers.get_node_jobs(job.peer))
 
     def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
@@ -381,7 +397,7 @@ class _QueueScan:
                 return
             item = state.work[name]
             spec = item.spec
-            if name in plan.reserved_training or not spec.template:
+            if name in plan.served_first or not spec.template:
                 continue
             demand = self._demands.get((spec.template, spec.needs))
             if demand in plan.unmet:

@@ -27,6 +27,7 @@ router = APIRouter(tags=["work"], route_class=ApiRoute)
 
 #: The error classes of a command that did not end by itself. Its exit code is then only its response to a signal.
 INTERRUPTIONS = frozenset({"stopped", "timeout", "lost", "preempted"})
+MAX_NAMED_JOBS = 2
 
 
 @router.post("/commands", dependencies=[ADMIN])
@@ -40,14 +41,18 @@ async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedComman
     if problem := _describe_invalid_command(body):
         raise Problem(Code.INVALID, problem)
     await _require_known_names(call, body)
+    work_id = choose_resource_id(call, body.work_id, "run")
+    # The priority that `run` sends depends on its release, which may have changed since the first request.
+    state = call.services.replica.live_state()
+    earlier_item = state.work.get(work_id) if state is not None else None
     command = RunCommand(
-        work=choose_resource_id(call, body.work_id, "run"),
+        work=work_id,
         argv=body.argv,
         timeout_ms=round(body.timeout_seconds * 1000),
         env=body.env,
         project=body.project,
         needs=body.needs,
-        priority=body.priority,
+        priority=earlier_item.spec.priority if earlier_item is not None else body.priority,
         at_ms=call.services.wall_ms(),
     )
     outcome = await commit_command(call, command)
@@ -96,7 +101,11 @@ def get_command_status(state: CurrentState, work_id: str, query: Query[View]) ->
     if item is None or not item.command:
         raise Problem(Code.NOT_FOUND, f"no command {work_id!r} is known; its retention period may have expired")
     job = _find_current_job(state, item)
-    why = SchedulingExplainer(state).explain_item(item)
+    explainer = SchedulingExplainer(state)
+    why = explainer.explain_item(item)
+    lacks_only_capacity = item.status is WorkStatus.PENDING and why.reasons and not explainer.is_item_blocked(item)
+    if lacks_only_capacity and not state.cluster.paused and (jobs := _list_competing_jobs(state, item)):
+        why = replace(why, sentence=f"{why.sentence}; now running: {jobs}")
     if job is not None and (build := describe_build_job_waits_for(state, job)):
         why = replace(why, sentence=build)
     has_ended = item.status not in OPEN_WORK
@@ -112,6 +121,15 @@ def get_command_status(state: CurrentState, work_id: str, query: Query[View]) ->
         error_class=item.error_class if item.status is WorkStatus.FAILED else "",
         error=item.reason if has_ended else "",
     )
+
+
+def _list_competing_jobs(state: State, item: Work) -> str:
+    """Name some of the jobs that occupy the resources for which a command waits."""
+    needs = state.resource_needs(item.spec)
+    jobs = (state.jobs[name] for node in needs.peers or state.peers for name in state.index.live_jobs.get(node, ()))
+    names = [job.job for job in jobs if bool(job.gpus) == bool(needs.gpus)]
+    others = f" and {len(names) - MAX_NAMED_JOBS} more" if len(names) > MAX_NAMED_JOBS else ""
+    return ", ".join(names[:MAX_NAMED_JOBS]) + others
 
 
 def _find_current_job(state: State, item: Work) -> Job | None:
