@@ -1,4 +1,4 @@
-"""Derives readable names, such as "Gating g2, batch 1", from the origins of work items."""
+"""Derives readable names, such as "Gating g2, batch 1", from the origins of work items and tests."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from ringrift_cluster.protocol.work import WorkName
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.generated_ids import shorten_random_id
 from statemachine.models.registry import participant_model_digest
-from statemachine.origins import get_item_origin
+from statemachine.origins import get_item_origin, get_test_origin
 from statemachine.schema.jobs import Job
+from statemachine.schema.matches import Match
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import AB_TEST_FORMATS
@@ -27,7 +28,9 @@ _FIXED_NAMES = {
 
 
 def find_work_name(state: State, name: str) -> WorkName | None:
-    """Return the name of the work item or job with this ID, or None if there is neither."""
+    """Return the name of the work item, job or match with this ID, or None if there is none."""
+    if match := state.matches.get(name):
+        return _name_match(state, match)
     job = state.jobs.get(name)
     item = state.work.get(job.work if job is not None else name)
     if item is None:
@@ -39,6 +42,15 @@ def find_work_name(state: State, name: str) -> WorkName | None:
         attempt = next((n for n in range(item.grants, 1, -1) if job in _list_jobs_of_attempt(state, item, n)), 1)
         text += f", attempt {attempt}" * (attempt > 1) + f", rank {rank}" * (rank > 0)
     return WorkName(text, item.spec.config if is_generated else "", is_job=job is not None)
+
+
+def _name_match(state: State, match: Match) -> WorkName | None:
+    """Name a match after its test, which outlives the job that played it, or else after that job."""
+    if match.gauntlet and (test_name := name_test(state, match.gauntlet)) != match.gauntlet:
+        return WorkName(test_name, match.config, is_job=False)
+    job = state.jobs.get(match.match.rpartition("@")[0])
+    work_name = find_work_name(state, job.work) if job is not None else None
+    return work_name if work_name is not None and work_name.config else None
 
 
 def _list_jobs_of_attempt(state: State, item: Work, number: int) -> list[Job]:
@@ -57,11 +69,13 @@ def name_item(state: State, item: Work) -> str:
         case Purpose.TRAINING:
             stage = origin.stage or "training"
             return f"{stage[0].upper()}{stage[1:]} g{origin.generation}{_format_repetition(origin)}"
+        case Purpose.BASELINE_CHECK if model := next(filter(None, map(state.models.get, item.reads)), None):
+            return f"Check of g{model.generation}"
         case Purpose.RATING:
             opponent = item.spec.params.get("participant_b", "")
             return "Rating match" + f" against {opponent}" * bool(opponent and not participant_model_digest(opponent))
-        case Purpose.TEST:
-            return _name_item_of_requested_test(state, item, origin)
+        case Purpose.TEST if (test_name := name_test(state, item.spec.gauntlet)) != item.spec.gauntlet:
+            return f"{test_name}, batch {origin.number + 1}"
         case purpose if purpose in _TITLES_OF_MATCHES:
             return f"{_TITLES_OF_MATCHES[purpose]} g{origin.generation}, batch {origin.number + 1}"
     return _FIXED_NAMES.get(origin.purpose, item.work)
@@ -72,10 +86,14 @@ def _format_repetition(origin: RowOrigin) -> str:
     return f", run {earlier_runs + 1}" if earlier_runs else ""
 
 
-def _name_item_of_requested_test(state: State, item: Work, origin: RowOrigin) -> str:
-    """Shorten the random ID of an A/B test or gating match. An ID that a user has chosen is readable as it is."""
-    test_id = item.spec.gauntlet
-    short_id, plan = shorten_random_id(test_id), state.plans.get(test_id)
+def name_test(state: State, test_id: str) -> str:
+    """Return a readable name for a test with a generated ID. An ID that a user has chosen is readable as it is."""
+    gauntlet, plan = state.gauntlets.get(test_id), state.plans.get(test_id)
+    if gauntlet is not None and (origin := get_test_origin(gauntlet)).purpose in _TITLES_OF_MATCHES:
+        return f"{_TITLES_OF_MATCHES[origin.purpose]} g{origin.generation}"
+    short_id = shorten_random_id(test_id)
     if short_id == test_id or (plan is not None and plan.spec.format not in AB_TEST_FORMATS):
-        return item.work
-    return f"{'Gating test' if plan is None else 'A/B test'} {short_id[-8:]}, batch {origin.number + 1}"
+        return test_id
+    if plan is None:
+        return f"{'Test' if gauntlet is None else 'Gating test'} {short_id[-8:]}"
+    return f"A/B test {short_id[-8:]}"

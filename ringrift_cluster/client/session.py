@@ -9,7 +9,8 @@ from __future__ import annotations
 import random
 import time
 import uuid
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Generic, TypeVar, cast
 from urllib.parse import urlsplit
 
@@ -270,6 +271,16 @@ class Session:
         yield from self.send_request(
             method, path, params=params, body=body, headers=headers, retry=body is None, opens=True
         )
+
+    @contextmanager
+    def without_retries(self) -> Iterator[None]:
+        """Let requests fail at once, for information that a command can do without."""
+        limits_s = self._retry_s, self._contact_s
+        self._retry_s = self._contact_s = 0.0
+        try:
+            yield
+        finally:
+            self._retry_s, self._contact_s = limits_s
 
     def _get_retry_time_limit_s(self) -> float:
         return self._retry_s if self._has_contact else self._contact_s

@@ -28,8 +28,8 @@ export const read = async (path) => (await request(path)).json();
 export const readText = async (path) => (await request(path, { headers: { accept: "text/plain" } })).text();
 /** Download a file as a blob. The timeout is one hour because files can be large. */
 export const readFile = async (path) => (await request(path, { signal: AbortSignal.timeout(3_600_000) })).blob();
-export const readLines = async (path) => {
-  const text = await (await request(path, { headers: { accept: "application/x-ndjson" } })).text();
+export const readLines = async (path, headers = {}) => {
+  const text = await (await request(path, { headers: { accept: "application/x-ndjson", ...headers } })).text();
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 };
 export const post = async (path, body) =>

@@ -2,36 +2,33 @@
 
 import { h } from "./dom.js";
 import { toneIcon } from "./badges.js";
-import { jobLink, workLink } from "./job_names.js";
 import { store } from "./polling.js";
-import { camelCaseToWords, capitalize, formatDuration, join, shortenDigests } from "./text.js";
+import { formatDuration } from "./text.js";
 
 // Maps the prefix of an event type to the view or dialog that shows the event's subject.
-const SUBJECT_VIEWS = [[/^(Peer|Gpu)/, "node"], [/^Work/, "work"], [/^(Job|Checkpoint)/, "job"], [/^(Model|Promotion|Candidate)/, "model"]];
-const FAILURE_EVENTS = /Failed|Lost|Died|Rejected|Doubted|Expired|Removed|RolledBack/;
+const SUBJECT_VIEWS = [
+  [/^(Peer|Gpu)/, "node"], [/^(Work|Checkpoint)/, "work"], [/^Job/, "job"], [/^(Model|Promotion|Candidate|TrainingCollapsed)/, "model"],
+  [/^Gauntlet/, "gating"],
+];
+const FAILURE_EVENTS = /Failed|Lost|Died|Rejected|Doubted|Expired|Removed|RolledBack|Collapsed/;
 const SUCCESS_EVENTS = /Promoted|Elected/;
 
-const DIGEST = /^[0-9a-f]{64}$/;
-const PIPELINE_TEST_ID = /^(gauntlet|watch)-.+-(g\d+)-[0-9a-f]{8}-/;
-const GENERATED_AB_TEST_ID = /^test-([0-9a-f]{8})[0-9a-f]{24}$/;
+const GENERATED_AB_TEST_ID = /^test-[0-9a-f]{32}$/;
 
-/** Return a link to the subject of an event, or the subject's name if it has no view or dialog. */
-function subject({ kind, key, detail }) {
-  const viewName = SUBJECT_VIEWS.find(([pattern]) => pattern.test(kind))?.[1];
-  const linkTo = (view, name) => h("a", { href: `#${view}/${encodeURIComponent(key)}`, title: key }, name);
-  if (viewName === "job" || viewName === "work") return (viewName === "job" ? jobLink : workLink)(key);
-  if (viewName === "model" && DIGEST.test(key)) return linkTo("model", detail.generation ? `g${detail.generation}` : shortenDigests(key));
-  if (viewName === "node") return linkTo("node", key);
-  const [, testNumber] = (kind.startsWith("Plan") && GENERATED_AB_TEST_ID.exec(key)) || [];
-  if (testNumber) return linkTo("abtest", `A/B test ${testNumber}`);
-  const [, prefix, model] = (kind.startsWith("Gauntlet") && PIPELINE_TEST_ID.exec(key)) || [];
-  return model ? linkTo("gating", `${prefix === "watch" ? "Regression test" : "Gating"} ${model}`) : shortenDigests(key);
+function findSubjectView({ kind, key }) {
+  if (kind.startsWith("Plan") && GENERATED_AB_TEST_ID.test(key)) return "abtest";
+  return SUBJECT_VIEWS.find(([pattern]) => pattern.test(kind))?.[1];
 }
 
-/** Describe the details of an event, starting with its config. The page of its subject has the digests. */
-function describeDetails({ config, ...details }) {
-  const entries = Object.entries(details).filter(([, value]) => value && !DIGEST.test(value));
-  return join([config, ...entries.map(([name, value]) => `${name.replaceAll("_", " ")}: ${shortenDigests(value.split("\n")[0])}`)]);
+/** Return the server's sentence, in which the subject is a link if it has a view or dialog. */
+function describeEvent(event) {
+  const { sentence = `${event.kind} ${event.key}`, subject = event.key } = event.detail;
+  const view = findSubjectView(event);
+  // A short name, such as that of a node, can also occur within an earlier word.
+  const start = ` ${sentence} `.indexOf(` ${subject} `);
+  if (!view || start < 0) return sentence;
+  const link = h("a", { href: `#${view}/${encodeURIComponent(event.key)}`, title: event.key }, subject);
+  return [sentence.slice(0, start), link, sentence.slice(start + subject.length)];
 }
 
 let includeRoutine = false;
@@ -46,8 +43,7 @@ export function eventsPanel() {
     h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, events.map((event) =>
       h("li", { key: `e${event.seq}`, "data-kind": event.kind },
         toneIcon(FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : "neutral"),
-        h("span", null, capitalize(camelCaseToWords(event.kind).replace("gauntlet", "test").replace("peer", "node")), ": ", subject(event)),
-        h("time", null, `${formatDuration(status.clock_ms - event.at_ms)} ago`),
-        h("span", { class: "dim" }, describeDetails(event.detail))))),
+        h("span", null, describeEvent(event)),
+        h("time", null, `${formatDuration(status.clock_ms - event.at_ms)} ago`)))),
   ];
 }

@@ -95,7 +95,7 @@ async function readEvents() {
   const lastSeq = store.events[0]?.seq ?? 0;
   if (lastSeq === store.status.event_seq) return;
   const isContinuous = lastSeq > 0 && lastSeq < store.status.event_seq && store.status.event_seq - lastSeq < MAX_FETCHED_EVENTS;
-  const events = await readLines(isContinuous ? `events?since=${lastSeq}` : `events?last=${MAX_FETCHED_EVENTS}`);
+  const events = await readLines(isContinuous ? `events?since=${lastSeq}` : `events?last=${MAX_FETCHED_EVENTS}`, { "ringrift-sentences": "true" });
   for (const [type, { work }] of Object.entries(store.waitReasons)) if (events.some((event) => event.key === work)) delete store.waitReasons[type];
   events.reverse();
   store.events = [...events, ...(isContinuous ? store.events : [])].slice(0, MAX_EVENTS);

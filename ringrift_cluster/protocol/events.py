@@ -17,6 +17,15 @@ from statemachine.schema.cluster import Event
 BOOKMARKS_HEADER = "ringrift-bookmarks"
 #: The kind of a stream entry that is not an event. Its `seq` is the last event that the node has examined.
 BOOKMARK_KIND = "Bookmark"
+#: With this header, the details of each event include a sentence that describes it, and the name of its key.
+SENTENCES_HEADER = "ringrift-sentences"
+SENTENCE_FIELD, SUBJECT_FIELD = "sentence", "subject"
+#: The kinds that a person who watches the training is told about: promotions, failures and changes of the cluster.
+ANNOUNCED_KINDS = (
+    *("ModelPromoted", "PromotionRolledBack", "TrainingCollapsed", "CandidateNotTested", "NetworkGrown"),
+    *("JobFailed", "JobLost", "WorkFailed", "ConfigPaused", "ConfigResumed", "ClusterPaused", "ClusterResumed"),
+    *("PeerDied", "PeerRecovered", "PeerHeld", "GpuDrained"),
+)
 
 
 class EventQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

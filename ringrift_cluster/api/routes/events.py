@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Annotated
 
@@ -19,10 +21,11 @@ from starlette.responses import StreamingResponse
 from ringrift_cluster.api.compression import build_compressible_stream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
+from ringrift_cluster.api.event_sentences import add_sentence
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, EventFilter, EventQuery
+from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
 from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from statemachine import queries
 from statemachine.errors import Code
@@ -182,6 +185,10 @@ def read_first_event_page(state: State, query: EventQuery, choice: EventFilter, 
     return read_event_page(state, since, from_first=query.max_age_seconds > 0)
 
 
+def _add_sentences(events: list[Event], state: State) -> list[Event]:
+    return [add_sentence(state, event) for event in events]
+
+
 def encode_ndjson(event: Event) -> bytes:
     return msgspec.json.encode(event) + b"\n"
 
@@ -213,6 +220,9 @@ async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> 
     A filtered stream can skip many events after the last one that it sent. With the header `Ringrift-Bookmarks: true`,
     a followed stream also contains entries of the kind `Bookmark`. Resume from their `seq`, so that skipped events are
     not reported as lost.
+
+    With the header `Ringrift-Sentences: true`, the details of each event include `sentence`, which describes the event
+    for a person, and `subject`, the readable name of its key. Their wording can change in any release.
     """
     services = call.services
     try:
@@ -230,9 +240,18 @@ async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> 
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
     # Read the first page before sending the response headers, so that a failure can still return an error status.
     first = await services.replica.read(lambda state: read_first_event_page(state, query, event_filter, since))
+    has_sentences = call.header(SENTENCES_HEADER.encode()) == "true"
     bookmarks = follow and call.header(BOOKMARKS_HEADER.encode()) == "true"
     stream = stream_encoded_events(
-        services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse, bookmarks=bookmarks
+        services,
+        event_filter,
+        query.limit,
+        first,
+        follow=follow,
+        length_s=length_s,
+        sse=sse,
+        bookmarks=bookmarks,
+        sentences=has_sentences,
     )
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     if not length_s and min(len(first.value.events), query.limit) >= MIN_COMPRESSED_EVENTS:
@@ -250,6 +269,7 @@ async def stream_encoded_events(
     length_s: float,
     sse: bool,
     bookmarks: bool,
+    sentences: bool = False,
 ) -> AsyncIterator[bytes]:
     """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""
     encode = encode_sse if sse else encode_ndjson
@@ -265,6 +285,9 @@ async def stream_encoded_events(
             selected_events.insert(0, event_page.lost)
         if selected_events:
             last_sent_seq = selected_events[-1].seq
+        if selected_events and sentences:
+            with suppress(ReplicaError):  # The events are still correct without their sentences.
+                selected_events = (await replica.read(partial(_add_sentences, selected_events))).value
         # If the limit was reached, the rest of the page has not been examined.
         if bookmarks and left > 0 and event_page.seq != last_sent_seq:
             last_sent_seq = event_page.seq

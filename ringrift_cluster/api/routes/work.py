@@ -270,7 +270,7 @@ def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
 
 @router.get("/work_names", dependencies=[READ])
 def get_work_names(state: CurrentState, query: Query[WorkNamesQuery]) -> WorkNames:
-    """Convert the IDs of work items and jobs to readable names such as `Gating g2, batch 1`."""
+    """Convert the IDs of work items, jobs and matches to readable names such as `Gating g2, batch 1`."""
     return WorkNames({key: name for key in split_commas(query.ids) if (name := find_work_name(state, key))})
 
 

@@ -20,6 +20,8 @@ from ringrift_cluster.cli.render.output import emit_json, get_output_width, prin
 from ringrift_cluster.cli.render.shorten import shorten_text
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.client import Client, ModelQuery, NotFound
+from ringrift_cluster.client.operations._event_stream import stream_events
+from ringrift_cluster.protocol.events import SENTENCE_FIELD, EventQuery
 from statemachine.schema.cluster import Event
 
 DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
@@ -56,7 +58,10 @@ def list_cluster_events(
     config: OfConfig = "",
     key: Annotated[str, Option(help="Show only events for this work item, job, node, model or setting.")] = "",
 ) -> None:
-    """List events, newest last. On a terminal, `-o wide` shows long events in full."""
+    """List events, newest last.
+
+    A terminal shows a sentence for each event. `-o wide` and a pipe show the event's kind, ID and details.
+    """
     after, max_age_s = _parse_since_option(since)
     if last is None:
         shows_all = call.as_json or since or not sys.stdout.isatty()
@@ -64,16 +69,17 @@ def list_cluster_events(
     has_events = False
     model_names: dict[str, str] = {}
     clock_ms = 0 if call.as_json else call.client.raft_state().clock_ms
-    for event in call.client.events(
+    query = EventQuery(
         since=after,
         last=last,
-        max_age_s=max_age_s,
+        max_age_seconds=max_age_s,
         follow=follow,
-        kinds=[kinds, IMPORTANT if important else ""],
-        work_type=work_type,
+        kinds=",".join([kinds, IMPORTANT if important else ""]),
+        type=work_type,
         config=config,
         key=_resolve_model_key(call.client, key, config),
-    ):
+    )
+    for event in call.client.stream(stream_events(call.client.session, query, sentences=call.shows_names)):
         has_events = True
         if call.as_json:
             emit_json(event)
@@ -96,7 +102,10 @@ def _print_event(call: CliContext, event: Event, clock_ms: int, model_names: dic
     if call.wide:
         print_text(mark_verbatim(format_event_line(event, clock_ms)))
         return
-    line = format_event_line(_name_models(call.client, event, model_names), clock_ms)
+    if sentence := event.detail.get(SENTENCE_FIELD):
+        line = escape_to_one_line(f"{_format_age(event, clock_ms):>11}  {sentence}")
+    else:
+        line = format_event_line(_name_models(call.client, event, model_names), clock_ms)
     if sys.stdout.isatty():
         line = shorten_text(DIGEST.sub(lambda match: shorten_digest(match[0]), line), get_output_width(sys.stdout))
     print_text(mark_verbatim(line))
@@ -129,7 +138,11 @@ def _parse_since_option(since: str) -> tuple[int, float]:
 
 def format_event_line(event: Event, clock_ms: int) -> str:
     """Format an event as one line, with its age at cluster time `clock_ms`."""
-    ago = f"{format_duration(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"
+    age = _format_age(event, clock_ms)
     return escape_to_one_line(
-        f"{event.seq:>8} {ago:>11} {event.kind} {event.key} {format_key_values(event.detail)}".rstrip()
+        f"{event.seq:>8} {age:>11} {event.kind} {event.key} {format_key_values(event.detail)}".rstrip()
     )
+
+
+def _format_age(event: Event, clock_ms: int) -> str:
+    return f"{format_duration(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"

@@ -229,10 +229,7 @@ T = TypeVar("T")
 #: The command that lists each kind of resource.
 LIST_COMMANDS = {"node": "nodes", "item": "work list"}
 #: Shown when the training pipeline has no game configs.
-NO_CONFIGS = (
-    "no configs exist; run `ringrift-node projects add DIRECTORY` for your own code, or"
-    " `ringrift-node settings seed demo` for 3 small built-in games"
-)
+NO_CONFIGS = "no configs exist; run `ringrift-node train GAME`, or `ringrift-node train DIRECTORY` for your own code"
 
 #: Delay before a waiting command prints a notice, and the interval at which the delay is checked.
 WAIT_NOTICE_DELAY_S, POLL_INTERVAL_S = 1.0, 0.2
@@ -264,6 +261,11 @@ class CliContext:
     def wide(self) -> bool:
         """Whether `-o wide` asks for all details."""
         return self.output_format is OutputFormat.WIDE
+
+    @property
+    def shows_names(self) -> bool:
+        """Whether a person reads the output, so that readable names and sentences replace IDs and records."""
+        return sys.stdout.isatty() and not self.as_json and not self.wide
 
     def __enter__(self) -> Self:
         return self
@@ -364,6 +366,25 @@ class CliContext:
     def emit(self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
         """Print a value as JSON if `--json` is set, otherwise as the text that `render` returns."""
         emit(value, self.as_json, render, wide=self.wide)
+
+    def label_work(self, ids: Iterable[str], *, with_configs: bool = True) -> dict[str, str]:
+        """Return the table cell for each ID of a work item or job: its name if `shows_names`, otherwise the ID."""
+        from ringrift_cluster.cli.core import work_names
+
+        listed_ids = list(ids)
+        names = work_names.fetch_work_names(self.client, listed_ids) if self.shows_names else {}
+        return work_names.label_ids(names, listed_ids, with_configs=with_configs)
+
+    def name_work_in(self, parts: Iterable[Printable]) -> Iterator[Printable]:
+        """Replace the generated IDs in lines of text with their names, if `shows_names`."""
+        from ringrift_cluster.cli.core.work_names import replace_ids_with_names
+
+        for part in parts:
+            if self.shows_names and isinstance(part, str):
+                named_text = replace_ids_with_names(self.client, part)
+                yield part if named_text == part else named_text  # Only the original has its styles.
+            else:
+                yield part
 
     def emit_list(
         self,

@@ -9,20 +9,19 @@ import msgspec
 from msgspec import Raw, Struct
 
 from ringrift_cluster.client.errors import Unreachable
+from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import (
-    PAUSE_S,
-    JsonLinesDecoder,
     OperationGroup,
     operation,
     stream_operation,
 )
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow, Wait
+from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow
 from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
-from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER
+from ringrift_cluster.protocol.events import EventQuery
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History, HistoryQuery
 from ringrift_cluster.protocol.overview import Overview, OverviewQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
@@ -150,22 +149,17 @@ class ClusterOperations(OperationGroup):
         `since` selects events after that sequence number (-1 means from now on), `last` selects that many of the latest
         events, and `max_age_s` selects events by age.
         """
-        seq = since
-        filters = {"kinds": ",".join(kinds), "type": work_type, "config": config, "key": key}
-        start_params = {"last": str(last or ""), "max_age_seconds": str(max_age_s or "")}
-        params = {**filters, **start_params, "follow": "true" if follow else ""}
-        while True:
-            query = {name: value for name, value in {**params, "since": str(seq)}.items() if value}
-            yield from self.session.open("/events", query, headers={BOOKMARKS_HEADER: "true"})
-            lines = JsonLinesDecoder(msgspec.json.Decoder(Event), "an event")
-            while isinstance(chunk := (yield Next()), bytes):
-                for event in lines.decode_chunk(chunk):
-                    seq = event.seq
-                    if event.kind != BOOKMARK_KIND:
-                        yield EmitValueStep(event)
-            if not follow and chunk is None:
-                return
-            yield Wait(PAUSE_S)
+        query = EventQuery(
+            since=since,
+            last=last,
+            max_age_seconds=max_age_s,
+            follow=follow,
+            kinds=",".join(kinds),
+            type=work_type,
+            config=config,
+            key=key,
+        )
+        yield from stream_events(self.session, query)
 
     @operation
     def dump(self, table: str = "") -> Flow[Dump]:
