@@ -24,13 +24,14 @@ from ringrift_cluster.cli.core.context import (
     fail,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.work_names import fetch_work_names
 from ringrift_cluster.cli.render.job_details import build_jobs_table, format_job_details
 from ringrift_cluster.cli.render.output import emit_json, print_program_output, print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.jobs import JobFilter, JobList
-from statemachine.schema.jobs import Actual
+from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import OPEN_WORK
 from statemachine.work.gang_members import member_job_id
 
@@ -58,6 +59,8 @@ def list_jobs(
     """List jobs and their nodes.
 
     If no running job matches --type, --config or --node, the table shows the finished jobs that match.
+
+    A terminal shows names such as "Training g4", which commands accept in quotes. `-o wide` shows the IDs.
     """
     ended = ended or since_hours is not None
     query = JobFilter(ended=ended, peer=node, status=status, work_type=work_type, config=config, limit=limit)
@@ -68,7 +71,7 @@ def list_jobs(
     if (work_type or config or node) and not (response.active_jobs or ended or status or call.as_json):
         query = replace(query, ended=True)
         response = call.client.jobs(query)
-    call.emit(response, lambda value: _format_job_list(value, call.client.raft_state().clock_ms, query))
+    call.emit(response, lambda value: _format_job_list(call, value, query))
     if not response.active_jobs and not response.ended_jobs:
         exit_if_config_is_unknown(call.client, config)
 
@@ -99,16 +102,21 @@ def show_job(
         found = call.client.job(job_id)
     except NotFound:
         found = call.client.job(_resolve_job_id(call.client, job_id))
-    call.emit(found, lambda view: format_job_details(view.job, call.client.raft_state().clock_ms))
+    call.emit(found, lambda view: _format_job(call.client, view.job))
 
 
-def _format_job_list(value: JobList, clock_ms: int, query: JobFilter) -> Iterable[Printable]:
+def _format_job(client: Client, job: Job) -> Iterable[Printable]:
+    work_name = fetch_work_names(client, [job.job]).get(job.job)
+    return format_job_details(job, client.raft_state().clock_ms, work_name.name if work_name else "")
+
+
+def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iterable[Printable]:
     jobs = [*value.active_jobs, *value.ended_jobs]
     summary = f"{value.active_total} running in the whole cluster"
     if not jobs:
         yield "no jobs found" + ("" if query.ended or query.status else "; add --ended to include finished jobs")
         return
-    yield build_jobs_table(jobs, clock_ms)
+    yield build_jobs_table(jobs, call.client.raft_state().clock_ms, call.label_work)
     # Beside finished jobs, the active jobs are cut off at the limit without a cursor.
     has_more = value.next or (query.ended and query.limit == len(value.active_jobs) < value.active_total)
     yield summary + ("; more results: increase --limit" if has_more else "")

@@ -39,7 +39,9 @@ def list_matches(
     page = call.client.matches(MatchFilter(config=config, player=player, limit=limit))
     pairings = [] if call.as_json else [(row.config, row.result.a, row.result.b) for row in page.matches]
     labels = _label_pairings(call.client, pairings)
+    match_labels = call.label_work((row.match for row in page.matches), with_configs=False)
     cells: Cells = {
+        "match": lambda row: match_labels[row.match],
         "players": lambda row: labels[row.config, row.result.a, row.result.b],
         "W-D-L": _format_score,
     }
@@ -62,7 +64,7 @@ def _format_score(match: Match) -> Quantity:
 @app.command("void")
 def void_match_results(
     call: CliContext,
-    match: Annotated[str, Argument(help="The match ID.", names="match")] = "",
+    match: Annotated[str, Argument(help="The match ID, from `matches -o wide`.", names="match")] = "",
     node: Annotated[str, Option(help="Void all matches that this node reported, instead of a single match.")] = "",
     since: Annotated[str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.")] = "",
     reason: Reason = DEFAULT_REASON,

@@ -23,7 +23,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_byte_size, format_time_ago, get_first_line
-from ringrift_cluster.cli.render.job_details import build_jobs_table, format_headline
+from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable
@@ -56,10 +56,13 @@ def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
 @app.command("show")
 def show_node(call: CliContext, node_id: Node) -> None:
     """Show one node, and why it does or does not receive jobs."""
-    call.emit(call.client.peer(node_id), lambda view: _format_node_details(view, call.client.raft_state().clock_ms))
+    call.emit(
+        call.client.peer(node_id),
+        lambda view: _format_node_details(view, call.client.raft_state().clock_ms, call.label_work),
+    )
 
 
-def _format_node_details(view: PeerView, clock_ms: int) -> Iterable[Printable]:
+def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) -> Iterable[Printable]:
     node, facts = view.peer, view.peer.facts
     yield format_headline(node.peer, node.status, f", last heard {format_time_ago(node.heard_at_ms, clock_ms)}")
     activity, *reasons = format_explanation(view.why) if view.why else [""]
@@ -90,7 +93,7 @@ def _format_node_details(view: PeerView, clock_ms: int) -> Iterable[Printable]:
     )
     if view.jobs:
         yield ""
-        yield build_jobs_table(view.jobs, clock_ms)
+        yield build_jobs_table(view.jobs, clock_ms, label_jobs)
 
 
 def _get_free_disk_bytes(node: Peer) -> int | None:

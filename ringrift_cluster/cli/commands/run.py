@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Annotated
 
 import msgspec
@@ -19,6 +18,8 @@ from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_USAGE, CliC
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.project_arguments import find_project
+from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_text
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
@@ -30,6 +31,7 @@ from statemachine.types import Needs
 EXIT_TIMED_OUT = 124
 #: The cluster did not run the command to its end, or its outcome or output is unknown. `docker run` uses the same code.
 EXIT_NOT_RUN = 125
+MAX_PRIORITY = 1000
 POLL_INTERVAL_S = 0.2
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
@@ -52,6 +54,14 @@ def run_command(
         list[str] | None, Option("--env", "-e", help="An environment variable, as NAME=VALUE. Can be repeated.")
     ] = None,
     detach: Annotated[bool, Option("--detach", "-d", help="Print the ID and return without waiting.")] = False,
+    priority: Annotated[
+        int,
+        Option(
+            help="By default, the command gets the next free slot. With 50, it queues like batch work.",
+            min=0,
+            max=MAX_PRIORITY,
+        ),
+    ] = MAX_PRIORITY,
     work_id: Annotated[
         str, Option("--id", help="ID of the work item. Repeating the command with this ID does not run it again.")
     ] = "",
@@ -70,6 +80,7 @@ def run_command(
         env=dict(parse_name_value_pair(text, "--env") for text in env or ()),
         needs=_combine_requirements(needs, node, gpus),
         timeout_seconds=parse_duration_seconds(timeout, "--timeout"),
+        priority=priority,
     )
     _validate_request(request)
     client = call.client
@@ -102,16 +113,8 @@ def _resolve_project_path(client: Client, request: NewCommand) -> NewCommand:
     """Return the request with the name of its project, if the project was given as a path."""
     if not request.project:
         return request
-    projects = client.projects().projects
-    if any(project.name == request.project for project in projects):
-        return request
-    # Imported here because the project parser is slow to import, and most commands name no path.
-    from ringrift_cluster.projects.manifest import find_enclosing_project
-    from ringrift_cluster.projects.project_paths import is_same_directory, normalize_project_path
-
-    directory = find_enclosing_project(normalize_project_path(Path(request.project)))
-    names = (project.name for project in projects if is_same_directory(project.checkout, directory))
-    return replace(request, project=next(names, request.project))
+    project = find_project(client.projects().projects, request.project)
+    return replace(request, project=project.name) if project else request
 
 
 def _validate_request(request: NewCommand) -> None:
@@ -193,7 +196,7 @@ def _follow_command(
                 return status
             reason = _describe_wait(status, output)
             if reason and reason != last_reason and responded_at_s >= notice_due_s:
-                _print_notice(f"{work_id} is waiting: {reason}")
+                _print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
                 notice_due_s, last_reason = responded_at_s + NOTICE_INTERVAL_S, reason
         time.sleep(POLL_INTERVAL_S)  # The API has no request that waits for a status change.
     return None

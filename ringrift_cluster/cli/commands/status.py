@@ -48,7 +48,7 @@ def show_cluster_status(
         def render(_: Status) -> Iterator[Printable]:
             overview = _fetch_overview(client)
             gpus = _fetch_gpus(client) if call.wide else []
-            return format_cluster_status(checked_status, overview, url, unreachable, gpus)
+            return call.name_work_in(format_cluster_status(checked_status, overview, url, unreachable, gpus))
 
         call.emit(cluster_status, render)
     if check and [*list_node_problems(checked_status, unreachable), *list_work_problems(checked_status)]:

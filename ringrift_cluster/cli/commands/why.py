@@ -45,13 +45,12 @@ def explain_idle_node_or_waiting_item(
         if explanation is None:
             show_pipeline_status(call, name)
         else:
-            call.emit(explanation, lambda value: _format_item_explanation(name, value))
+            call.emit(explanation, lambda value: call.name_work_in(_format_item_explanation(name, value)))
         return
     if view.why is None:
         raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
-    call.emit(
-        view.why, lambda explanation: chain(format_explanation(explanation), _format_gpu_memory_usage(call, view.peer))
-    )
+    memory_lines = _format_gpu_memory_usage(call, view.peer)
+    call.emit(view.why, lambda explanation: call.name_work_in(chain(format_explanation(explanation), memory_lines)))
 
 
 def _fetch_test_explanation(client: Client, name: str) -> Why | None:

@@ -240,13 +240,15 @@ def list_work_items(
     page = call.client.work_list(query)
     if call.as_json:
         page = msgspec.structs.replace(page, items=[fill_in_spec_defaults(item) for item in page.items])
-    # A list of failed items needs the space for their errors.
-    type_mark = WIDE_MARK if status == WorkStatus.FAILED else ""
+    # A name includes the type, and a list of failed items needs the space for their errors.
+    type_mark = WIDE_MARK if call.shows_names or status == WorkStatus.FAILED else ""
     columns = (
         f"work=spec.work {type_mark}type=spec.work_type +config=spec.config status when:ago +priority=spec.priority "
         "+attempts +job reason"
     )
+    labels = call.label_work(item.work for item in page.items)
     cells: Cells = {
+        "work": lambda row: labels[row.work],
         "when": lambda row: row.finished_at_ms or row.created_at_ms,
         "reason": lambda row: summarize_error(row.reason),
         "attempts": lambda row: f"{row.attempts}/{row.spec.max_attempts}",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import re
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import is_dataclass
@@ -27,6 +28,7 @@ WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "co
 CONFIG_LAST = {"list", "add", "start"}
 #: The key in the context's `meta` of the application's function that lists the optional features.
 EXTENSIONS_KEY = "ringrift.extensions"
+_SHORTENED_OR_NAMED = re.compile(r"\u2026|\.\.\.|^[A-Z]\S* ")
 
 
 class Command(click.Command):
@@ -122,6 +124,7 @@ class Command(click.Command):
                 )
                 arguments[name] = contexts.enter_context(instance)
             self._expand_shortened_ids(arguments)
+            self._replace_projects_with_configs(arguments)
             id_kinds = {
                 name: declaration.ids
                 for name, parameter in self._signature.items()
@@ -136,10 +139,10 @@ class Command(click.Command):
                 self._function(**arguments)
 
     def _expand_shortened_ids(self, arguments: dict[str, Any]) -> None:
-        """Replace each ID that was copied from a table in its shortened form with the complete ID."""
+        """Replace each ID that was copied from a table, in its shortened form or as a name, with the complete ID."""
         for name, parameter in self._signature.items():
             value = arguments[name]
-            if "call" not in arguments or not isinstance(value, str) or not ("\u2026" in value or "..." in value):
+            if "call" not in arguments or not isinstance(value, str) or not _SHORTENED_OR_NAMED.search(value):
                 continue
             from ringrift_cluster.cli.core.id_prefixes import expand_shortened_argument
 
@@ -147,6 +150,15 @@ class Command(click.Command):
                 if declaration.ids or declaration.names:
                     client = arguments["call"].client
                     arguments[name] = expand_shortened_argument(client, value, declaration.ids, declaration.names)
+
+    def _replace_projects_with_configs(self, arguments: dict[str, Any]) -> None:
+        for name, parameter in self._signature.items():
+            declarations = getattr(parameter.annotation, "__metadata__", ())
+            is_config = any(declaration.names == "config" for declaration in declarations)
+            if is_config and "call" in arguments and arguments[name] and isinstance(arguments[name], str):
+                from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
+
+                arguments[name] = replace_project_with_config(arguments["call"], arguments[name])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Re-enable garbage collection now that the command's module is imported, and run the command."""

@@ -1,12 +1,14 @@
-"""Resolves a unique prefix of an ID, or an ID that a table has shortened, to the complete ID."""
+"""Resolves a unique prefix of an ID, or an ID that a table has shortened or named, to the complete ID."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from operator import attrgetter
 from typing import Any
 
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
 from ringrift_cluster.client import Client, NotFound
@@ -14,6 +16,8 @@ from ringrift_cluster.protocol.base import ALL_ROWS, MAX_PAGE_SIZE
 
 #: An error about an ambiguous prefix lists at most this many IDs.
 MAX_LISTED = 10
+#: A readable name is looked up among this many of the newest jobs or work items.
+MAX_NAMED_IDS = 1_000
 
 
 def fetch_all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -> Iterator[Any]:
@@ -65,10 +69,10 @@ def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
     return matches[0]
 
 
-def _exit_if_ambiguous(text: str, matches: Sequence[str]) -> None:
+def _exit_if_ambiguous(text: str, matches: Sequence[str], advice: str = "Give more of the ID") -> None:
     if len(matches) > 1:
         listed = ", ".join(matches[:MAX_LISTED]) + (", ..." if len(matches) > MAX_LISTED else "")
-        raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. Give more of the ID.", EXIT_USAGE)
+        raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. {advice}.", EXIT_USAGE)
 
 
 def expand_shortened_id(text: str, fetch_id_groups: Callable[[], Iterable[Iterable[str]]]) -> str:
@@ -87,9 +91,25 @@ def expand_shortened_id(text: str, fetch_id_groups: Callable[[], Iterable[Iterab
     return text
 
 
+def _resolve_work_name(client: Client, text: str, kinds: Iterable[str]) -> str:
+    """Return the ID of the only job or work item with a name such as `Training g4`. Return other text as it is."""
+    for kind in kinds:
+        names = fetch_work_names(client, islice(_fetch_all_resource_ids(client, kind), MAX_NAMED_IDS))
+        matches = [work_id for work_id, name in names.items() if text in (name.name, format_full_name(name))]
+        _exit_if_ambiguous(text, matches, advice="Specify the ID")
+        if matches:
+            print_text(f"ringrift-node: using {matches[0]}", err=True)
+            return matches[0]
+    return text
+
+
 def expand_shortened_argument(client: Client, text: str, id_kind: str, name_kinds: str) -> str:
     """Expand a shortened ID or name. The kinds are the `ids` and `names` of the argument's declaration."""
     from ringrift_cluster.cli.core.resource_names import KINDS
+
+    if " " in text:  # No ID contains a space.
+        kinds = ("job", "item") if id_kind == "job" else ("item", "job")
+        return _resolve_work_name(client, text, kinds) if "item" in name_kinds.split() else text
 
     def fetch_id_groups() -> Iterator[Iterable[str]]:
         for kind in dict.fromkeys(f"{id_kind} {name_kinds}".split()):

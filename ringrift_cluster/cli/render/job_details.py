@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from ringrift_cluster.cli.render.format import (
     format_duration,
@@ -15,17 +15,22 @@ from ringrift_cluster.cli.render.styles import Style, join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable, Table
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 
+#: Returns the table cell for each ID of a job.
+JobLabeler = Callable[[Iterable[str]], Mapping[str, str]]
 
-def build_jobs_table(rows: Iterable[Job], clock_ms: int, empty: str = "none") -> Table:
+
+def build_jobs_table(rows: Sequence[Job], clock_ms: int, label_jobs: JobLabeler | None = None) -> Table:
+    labels = label_jobs(job.job for job in rows) if label_jobs else {}
     cells: Cells = {
+        "job": lambda job: labels.get(job.job, job.job),
         "status": _get_job_status,
         "time": lambda job: _format_job_duration(job, clock_ms),
         "details": lambda job: summarize_error(_describe_job_cause(job)) or _format_job_progress(job),
     }
-    return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells, empty=empty)
+    return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells)
 
 
-def format_job_details(job: Job, clock_ms: int) -> Iterator[Printable]:
+def format_job_details(job: Job, clock_ms: int, name: str = "") -> Iterator[Printable]:
     """Yield the job's state, the cause of that state and the next step, followed by the details."""
     ended = f" {format_time_ago(job.finished_at_ms, clock_ms)}" if job.finished_at_ms else ""
     yield format_headline(job.job, _get_job_status(job), f" on {job.peer}{ended}")
@@ -36,6 +41,7 @@ def format_job_details(job: Job, clock_ms: int) -> Iterator[Printable]:
             "Cause": get_first_line(_describe_job_cause(job)),
             "Next" if has_failed else "Log": log_command,
             "Debug": f"`ringrift-node jobs rerun {job.job}`" if job.actual is Actual.FAILED and not job.claim else "",
+            "Name": name,
             "Work item": job.work,
             "Type": job.work_type,
             "Config": job.config,

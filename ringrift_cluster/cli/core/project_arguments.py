@@ -1,0 +1,51 @@
+"""Finds the project that an argument names, and accepts a project where a command expects a config."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.client import ClientError
+from ringrift_cluster.protocol.projects import ProjectView
+
+
+def find_project(projects: Sequence[ProjectView], text: str) -> ProjectView | None:
+    """Return the project with this name, or else the project that contains this path."""
+    named_project = next((project for project in projects if project.name == text), None)
+    if named_project is not None or not projects:
+        return named_project
+    # Imported here because the project parser is slow to import, and most commands name no path.
+    from ringrift_cluster.projects.manifest import find_enclosing_project
+    from ringrift_cluster.projects.project_paths import is_same_directory, normalize_project_path
+
+    directory = find_enclosing_project(normalize_project_path(Path(text)))
+    return next((project for project in projects if is_same_directory(project.checkout, directory)), None)
+
+
+def looks_like_path(text: str) -> bool:
+    """Return whether the text starts as a path does. No config has such a name."""
+    return text.startswith((".", "/", "~")) or text.endswith("/")
+
+
+def replace_project_with_config(call: CliContext, text: str) -> str:
+    """Return the only config of the project that `text` names, and any other text as it is.
+
+    A config takes precedence over a project with the same name. Exits if the project has several configs, or none.
+    """
+    try:
+        # The command itself reports a cluster that is unavailable, after it has checked its other arguments.
+        with call.client.session.without_retries():
+            projects = call.client.projects().projects
+    except ClientError:
+        return text
+    is_candidate = looks_like_path(text) or any(project.name == text for project in projects)
+    project = find_project(projects, text) if is_candidate else None
+    if project is None or text in project.configs or text in call.client.elo().configs:
+        return text
+    if len(project.configs) != 1:
+        advice = f"name one of its configs: {', '.join(project.configs)}" if project.configs else "it has no config"
+        raise fail(f"{text} is a project, but this command expects a config; {advice}.", EXIT_USAGE)
+    print_text(f"ringrift-node: using {project.configs[0]}, the config of project {project.name}", err=True)
+    return project.configs[0]

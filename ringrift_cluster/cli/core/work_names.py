@@ -1,0 +1,44 @@
+"""Shows work items and jobs under the dashboard's names, such as `Gating g2, batch 1`, and accepts those names."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+
+from ringrift_cluster.cli.render.format import Abbreviated
+from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.protocol.work import WorkName, WorkNames, WorkNamesQuery
+
+#: The query of a request has a limited length.
+IDS_PER_REQUEST = 50
+#: A command in backquotes, or else a word with at least two hyphens, which may be a generated ID.
+_COMMAND_OR_ID = re.compile(r"`[^`]*`|(?<![\w./-])(\w[\w.]*-[\w.]*-[\w.-]*\w)")
+
+
+def fetch_work_names(client: Client, ids: Iterable[str]) -> dict[str, WorkName]:
+    """Return the name of each ID that has one."""
+    unique_ids, names = list(dict.fromkeys(ids)), dict[str, WorkName]()
+    # Names are a convenience: a node of an earlier release has no route for them, and a token may lack the scope.
+    with suppress(ClientError):
+        for start in range(0, len(unique_ids), IDS_PER_REQUEST):
+            query = WorkNamesQuery(ids=",".join(unique_ids[start : start + IDS_PER_REQUEST]))
+            names |= client.run(client.session.get("/work_names", WorkNames, query)).names
+    return {work_id: name for work_id, name in names.items() if name.config}
+
+
+def format_full_name(name: WorkName) -> str:
+    return f"{name.name} ({name.config})"
+
+
+def label_ids(names: Mapping[str, WorkName], ids: Iterable[str], *, with_configs: bool) -> dict[str, str]:
+    """Return the table cell of each ID. With `with_configs`, the cells name their configs if there are several."""
+    needs_configs = with_configs and len({name.config for name in names.values()}) > 1
+    labels = {work_id: format_full_name(name) if needs_configs else name.name for work_id, name in names.items()}
+    return {work_id: Abbreviated(work_id, labels[work_id]) if work_id in labels else work_id for work_id in ids}
+
+
+def replace_ids_with_names(client: Client, text: str) -> str:
+    """Name the generated IDs in a message of the cluster, except within a command."""
+    names = fetch_work_names(client, filter(None, _COMMAND_OR_ID.findall(text)))
+    return _COMMAND_OR_ID.sub(lambda word: format_full_name(names[word[0]]) if word[0] in names else word[0], text)
