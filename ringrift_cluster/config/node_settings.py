@@ -89,7 +89,9 @@ class Settings(BaseSettings):
     )
 
     cluster: Annotated[tuple[str, ...], NoDecode] = Field(
-        (), description="Comma-separated list of voters, as [id=]host:port. Use the same list on every node."
+        (),
+        description="Comma-separated list of voters, as [id=]host:port. Use the same list on every node. "
+        "Default: only this node.",
     )
     node_id: str | None = Field(
         None, description="ID of this node. Default: its ID in --cluster, or an ID generated at the first start."
@@ -270,7 +272,8 @@ class Settings(BaseSettings):
     )
     stop_jobs: bool = Field(
         False,
-        description="Stop jobs on SIGTERM. By default they keep running, and the node reattaches after a restart.",
+        description="Stop jobs on SIGTERM or Ctrl-C, as a local node does. With --cluster, they keep running by "
+        "default, and the node reattaches after a restart.",
     )
     stop_grace_s: FloatSeconds = Field(
         10.0, ge=0.0, le=3600.0, description="Seconds allowed at shutdown to transfer leadership and close connections."
@@ -282,7 +285,10 @@ class Settings(BaseSettings):
         10_000, ge=100, le=10_000_000, description="Number of Raft log entries between snapshots on this node."
     )
     progress_every_s: FloatSeconds = Field(
-        30.0, ge=0.2, le=3600.0, description="Seconds between progress reports of a running job."
+        30.0,
+        ge=0.2,
+        le=3600.0,
+        description="Seconds between progress reports of a running job. Default: 30, or 2 on a local node.",
     )
     program_env_file: AbsolutePath | None = Field(
         None,

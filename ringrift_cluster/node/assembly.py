@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,6 +20,7 @@ from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatColle
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, rejoin
+from ringrift_cluster.node.announcements import announce_events
 from ringrift_cluster.node.divergence_check import StateDivergenceDetector
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.extension import Extension
@@ -173,6 +175,8 @@ class NodeAssembly:
         collect_problems = partial(self._collect_problems, replica)
         reporter = NodeProblemReporter(config.node_id, replica, collect_problems, services.files.storage)
         yield SupervisedTask("problem reports", reporter.run)
+        if sys.stderr.isatty():
+            yield SupervisedTask("announcements", partial(announce_events, replica))
 
     def _create_extension_components(self, node: NodeContext) -> Iterator[NodeComponent]:
         for create_components in self.extensions.component_factories:

@@ -25,6 +25,6 @@ def format_greeting(config: NodeConfig, role: str) -> str:
         f"  Dashboard  {config.url}{token_note}",
         f"  Data       {config.data_dir}",
         f"  Progress   ringrift-node status{api_option}",
-        "Press Ctrl-C to stop the node.",
+        f"Press Ctrl-C to stop the node{' and its jobs' if config.stop_jobs else '. Its jobs then keep running'}.",
     ]
     return "\n" + "\n".join(lines) + "\n\n"

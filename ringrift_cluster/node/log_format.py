@@ -18,6 +18,16 @@ UNQUOTED_VALUE = re.compile(r"[!#-<>-~]+")
 PAIR = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*"|\S*)')
 #: The keys whose values are sentences.
 SENTENCE_KEYS = ("detail", "reason", "text", "error")
+#: The sentences for the events at level INFO that a terminal shows. It shows the others only at level DEBUG.
+TERMINAL_SENTENCES = {
+    "said": "{}",
+    "announcement": "{}",
+    "hangup": "The node received SIGHUP: {}",
+    "join_waits": "The node is waiting to join the cluster: {}",
+    "node_leaving": "The node is stopping",
+    "node_begins_anew": "The node is restarting",
+    "handed_over": "The node's files have been copied to other nodes",
+}
 
 
 def format_log_value(value: object) -> str:
@@ -52,7 +62,9 @@ class TerminalFormatter(logging.Formatter):
         event = values.pop("event")
         sentences = [_unquote_printable_value(values.pop(key)) for key in SENTENCE_KEYS if key in values]
         message = ": ".join(sentences if event == "said" else [event.replace("_", " "), *sentences])
-        if values:
+        if record.levelno == logging.INFO and event in TERMINAL_SENTENCES:
+            message = TERMINAL_SENTENCES[event].format(": ".join(sentences))
+        elif values:
             message += f" ({' '.join(f'{key}={value}' for key, value in values.items())})"
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
         lines = [f"{time.strftime('%H:%M:%S', time.localtime(record.created))}  {level}{message}"]
@@ -60,6 +72,23 @@ class TerminalFormatter(logging.Formatter):
             trace = "".join(traceback.format_exception(record.exc_info[1]))
             lines += [f"    {line if line.isprintable() else json.dumps(line)}" for line in trace.splitlines()]
         return "\n".join(lines)
+
+
+class TerminalFilter(logging.Filter):
+    """Passes warnings, and the other records that a person needs. A waiting node says the same thing only once."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._last_wait = ""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno > logging.INFO:
+            return True
+        values = dict(PAIR.findall(_format_event_message(record)))
+        if values["event"] != "join_waits":
+            return values["event"] in TERMINAL_SENTENCES
+        previous_wait, self._last_wait = self._last_wait, values.get("reason") or values.get("error", "")
+        return self._last_wait != previous_wait
 
 
 def _unquote_printable_value(value: str) -> str:
@@ -81,6 +110,8 @@ def configure_logging(node_id: str, level: str) -> None:
     """Send the process's log lines to standard error."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(TerminalFormatter() if sys.stderr.isatty() else LogfmtFormatter(node_id))
+    if sys.stderr.isatty() and level != "DEBUG":
+        handler.addFilter(TerminalFilter())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level)

@@ -13,7 +13,6 @@ from pydantic import SecretStr
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import RaftTimingPreset, Role, Settings
 
@@ -33,6 +32,10 @@ WITH_UNITS = ("handover_s", "exit_when_idle", "disk_floor_gib")
 def start_node(config: Path | None, **settings: Any) -> None:
     """Run a node until it is stopped.
 
+    Without --cluster, this is a local node: a cluster of one machine, which stops its jobs when it is stopped.
+
+    A terminal shows promotions, failures and warnings. A file or a pipe receives all log records, in logfmt.
+
     Order of precedence: flags, RINGRIFT_... environment variables, the configuration file, defaults.
 
     If the disk is full, read-only or inaccessible, the node does not exit. It waits and resumes automatically.
@@ -42,10 +45,11 @@ def start_node(config: Path | None, **settings: Any) -> None:
     restart, because the node's voters now belong to another cluster, its disk did not respond during a restart, or an
     ephemeral node could not complete its handover.
     """
+    from ringrift_cluster.node.local_node import load_config_of_any_node
     from ringrift_cluster.node.process import serve as run_node
 
     try:
-        configuration = load_node_config(settings, config)
+        configuration = load_config_of_any_node(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
     raise Exit(run_node(configuration, get_extensions()))
