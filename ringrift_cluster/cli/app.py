@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 HELP = """Train board-game AI by self-play on a fleet of machines.
 
-Run `demo` to try it on one machine. To train a project, run `serve`, then `init DIRECTORY` and
-`projects add DIRECTORY`, and follow it with `status`. Run `help COMMAND` for help on a command."""
+Run `train othello` to train a first model, or `train DIRECTORY` for your own project. `demo` shows a cluster of five
+nodes. Run `help COMMAND` for help on a command."""
 EXIT_CODES = (
     "Exit codes: 0 success, 1 rejected by the cluster, 2 invalid arguments or settings, 3 cluster unreachable or"
     " temporarily unavailable, 4 outcome unknown, 5 not found, 6 a `doctor` check failed, 7 `doctor` could not test a"

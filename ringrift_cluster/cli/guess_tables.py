@@ -156,8 +156,8 @@ _TRAIN_HINT = (
 #: Typed words to a hint, for a guess that is ambiguous or that would delete, stop or spend something.
 HINTS = _expand_keys(
     {
-        "train|create|new|add": "To start training, run `ringrift-node projects add DIRECTORY` for your own code, or "
-        "`ringrift-node configs create NAME --openspiel GAME` for a built-in game.",
+        "create|new|add": "To start training, run `ringrift-node train GAME`, or `ringrift-node train DIRECTORY` "
+        "for your own code.",
         "start|up": "Start a node with `ringrift-node serve`, or continue paused training with `ringrift-node resume`.",
         "stop|kill|down|abort": "Stop training with `ringrift-node pause CONFIG`, a job with "
         "`ringrift-node jobs cancel JOB`, or a node with `ringrift-node nodes shutdown NODE`.",

@@ -11,9 +11,10 @@ EMPTY_GROUP = ("", "")
 #: The module and attribute of a command that an extension implements. Without that extension, the command is absent.
 FROM_EXTENSION = ("", "extension")
 
-#: For each `--help` heading, maps the top-level commands to (summary, module, attribute). There are at most 32.
+#: For each `--help` heading, maps the top-level commands to (summary, module, attribute). There are at most 33.
 COMMANDS = {
     "Get started": {
+        "train": ("Train a board game or your own project, and show its progress.", "train.command", "train_game"),
         "demo": ("Run a complete demo cluster on this machine.", *FROM_EXTENSION),
         "serve": ("Run a node on this machine.", "serve", "start_node"),
         "init": ("Create a small example project that learns a game.", "init", "create_starter_project"),

@@ -5,10 +5,11 @@ Each method imports its implementation only when it is called, so that a command
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
     from pathlib import Path
 
     from ringrift_cluster.api.extension_parts import ExtensionParts
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
     from ringrift_cluster.projects.code_versions import ProjectUpdateResult
     from ringrift_cluster.projects.setting_changes import Settings
     from ringrift_cluster.protocol.outputs import Downloaded
+
+#: Creates the config with the given name. The first argument is the `CliContext`, which this layer cannot import.
+GameConfigCreator = Callable[[Any, str], None]
 
 
 class Extension:
@@ -42,6 +46,10 @@ class Extension:
         self, client: Client, settings: Settings, path: Path | None, name: str, *, trial: bool | None
     ) -> ProjectUpdateResult | None:
         """Perform `projects update` if its arguments refer to a project of this feature. Raises BadProject."""
+        return None
+
+    def plan_game_config(self, game: str, *, gpu: bool) -> GameConfigCreator | None:
+        """Check a game for `train`, if the feature can train games by name. Exit if the game is unsuitable."""
         return None
 
     def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:

@@ -52,9 +52,8 @@ def create_starter_project(
 
 def _format_created_project(project: CreatedProject) -> Iterable[Printable]:
     yield f"created {len(project.files)} files in {project.directory}, described in README.md"
-    # Lines after the first are not wrapped, so the commands can be copied.
-    yield "unless you have a cluster, start a node in another terminal:\n  ringrift-node serve --cluster 127.0.0.1:8770"
-    yield f"then start training:\n  ringrift-node projects add {shlex.quote(project.directory)}"
+    # Lines after the first are not wrapped, so the command can be copied.
+    yield f"to start training, run:\n  ringrift-node train {shlex.quote(project.directory)}"
 
 
 def print_project_file_schema() -> None:

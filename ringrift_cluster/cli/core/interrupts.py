@@ -24,3 +24,15 @@ def catch_termination_signals() -> Iterator[Callable[[], bool]]:
     finally:
         for number, handler in previous_handlers.items():
             signal.signal(number, handler)
+
+
+@contextmanager
+def treat_termination_as_interrupt() -> Iterator[None]:
+    """Raise KeyboardInterrupt for SIGTERM and SIGHUP too, so that the command's cleanup runs."""
+    numbers = (signal.SIGTERM, signal.SIGHUP)
+    previous_handlers = {number: signal.signal(number, signal.default_int_handler) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)

@@ -27,6 +27,6 @@ def show_progress(*first_lines: str) -> Iterator[Callable[..., None]]:
         replace_lines()
 
 
-def format_progress_bar(done: int, total: int) -> str:
+def format_progress_bar(done: int, total: int, width: int = BAR_WIDTH) -> str:
     share = min(done / max(total, 1), 1)
-    return f"[{'#' * round(BAR_WIDTH * share):{BAR_WIDTH}}] {share:4.0%}"
+    return f"[{'#' * round(width * share):{width}}] {share:4.0%}"

@@ -59,7 +59,7 @@ def format_cluster_status(
     if reported is None:
         yield "This node has not reported the ratings and the activity of the configs."
     elif not overview.configs:
-        yield "No config exists yet. To create an example, run `ringrift-node init DIRECTORY`."
+        yield "No config exists yet. To train a first game, run `ringrift-node train othello`."
     yield from _format_bottlenecks(overview.configs)
     yield from _format_quarantined_nodes(overview)
     if problems := [*node_problems, *list_work_problems(value)]:

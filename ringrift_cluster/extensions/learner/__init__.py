@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ringrift_cluster.node.extension import Extension
+from ringrift_cluster.node.extension import Extension, GameConfigCreator
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -44,6 +44,11 @@ class LearnerExtension(Extension):
         from ringrift_cluster.extensions.learner.game_module_update import update_if_game_project
 
         return update_if_game_project(client, settings, path, name, trial=trial)
+
+    def plan_game_config(self, game: str, *, gpu: bool) -> GameConfigCreator:
+        from ringrift_cluster.extensions.learner.create_config import plan_default_config
+
+        return plan_default_config(game, gpu=gpu)
 
     def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:
         from ringrift_cluster.extensions.learner.import_games import import_learner_games

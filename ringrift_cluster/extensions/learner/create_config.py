@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -114,9 +114,14 @@ def create_config(
         if openspiel is None or copy_of is not None:
             raise fail("--module requires --openspiel with the game's name, and excludes --from.", EXIT_USAGE)
         with game_module.pack_and_check_module(module, openspiel) as own_game:
-            _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game)
+            facts = own_game.properties
+            result = _create_openspiel_config(
+                call, name, facts, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game
+            )
+            _print_created_game(call, *result)
     elif openspiel is not None and copy_of is None:
-        _create_openspiel_config(call, name, openspiel, given_sizes, new_values, gpu=gpu, by=by)
+        facts = _measure_game(openspiel)
+        _print_created_game(call, *_create_openspiel_config(call, name, facts, given_sizes, new_values, gpu=gpu, by=by))
     elif openspiel is not None or copy_of is None:
         raise fail(
             "specify either --openspiel GAME or --from CONFIG; for your own code, run `ringrift-node projects add`.",
@@ -126,6 +131,24 @@ def create_config(
         raise fail(f"--{next(iter(given_sizes), 'gpu')} requires --openspiel; use NAME=VALUE instead.", EXIT_USAGE)
     else:
         copy_config(call, copy_of, name, values, by)
+
+
+def plan_default_config(game: str, *, gpu: bool) -> Callable[[CliContext, str], None]:
+    """Check a game, and return the function with which `train` creates its config."""
+    facts = _measure_game(game)
+
+    def create_default_config(call: CliContext, name: str) -> None:
+        created_game, _ = _create_openspiel_config(call, name, facts, {}, {}, gpu=gpu, by="cli")
+        call.emit(created_game, lambda value: _format_created_game(value, None))
+
+    return create_default_config
+
+
+def _measure_game(game: str) -> openspiel_rules.OpenSpielGameProperties:
+    try:
+        return openspiel_rules.measure_game_properties(game)
+    except openspiel_rules.UnsupportedGameError as error:
+        raise fail(str(error), EXIT_USAGE) from None
 
 
 def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> tuple[dict[str, int], dict[str, str]]:
@@ -146,18 +169,14 @@ def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> 
 def _create_openspiel_config(
     call: CliContext,
     name: str,
-    openspiel: str,
+    facts: openspiel_rules.OpenSpielGameProperties,
     given_sizes: dict[str, int],
     values: dict[str, str],
     *,
     gpu: bool,
     by: str,
     own_game: game_module.CheckedGameModule | None = None,
-) -> None:
-    try:
-        facts = own_game.properties if own_game else openspiel_rules.measure_game_properties(openspiel)
-    except openspiel_rules.UnsupportedGameError as error:
-        raise fail(str(error), EXIT_USAGE) from None
+) -> tuple[CreatedGame, ConfigChanged | None]:
     if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
         raise fail(
             f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
@@ -228,7 +247,12 @@ def _create_openspiel_config(
         board=trial.board,
         trial=trial.games,
     )
-    call.emit(result, lambda game: _format_created_game(game, change))
+    return result, change
+
+
+def _print_created_game(call: CliContext, game: CreatedGame, change: ConfigChanged | None) -> None:
+    next_step = f"run `ringrift-node configs show {game.config}` to follow the training"
+    call.emit(game, lambda _: [*_format_created_game(game, change), next_step])
 
 
 def _prepare_templates(client: Client, level: int, by: str) -> None:
@@ -299,4 +323,3 @@ def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Ite
     if change is not None:
         yield from format_changed_values(change)
     yield from game.warnings
-    yield f"run `ringrift-node configs show {game.config}` to follow the training"

@@ -340,7 +340,7 @@ def test_help_lists_each_command_once_by_task_without_aliases() -> None:
     listed = runner.invoke(app, ["--help"], env={"COLUMNS": "80"}).output.partition("\nOptions:\n")[0]
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
     assert sorted(named) == sorted(name for name, command in app.commands.items() if not command.hidden)
-    assert len(named) <= 32
+    assert len(named) <= 33
 
 
 def test_version_is_printed() -> None:

@@ -12,6 +12,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.projects import local_gpus
 from ringrift_cluster.cli.commands.projects.registration import ProjectRegistration
 from ringrift_cluster.cli.commands.projects.registration_output import (
+    RegistrationResult,
     format_next_steps,
     format_registration_result,
     wait_for_first_job,
@@ -76,12 +77,34 @@ def register_project(
 
     The project's code is distributed to the nodes, and the pipeline runs its programs.
     """
+    result, keys = add_project(
+        call, checkout, python, config, gpus, of_project, trial=trial, reset=reset, in_place=in_place, dry_run=dry_run
+    )
+    if result.stages and not call.as_json:
+        call.emit(result, lambda value: format_next_steps(value, keys[0], call.client.session.current_url))
+
+
+def add_project(
+    call: CliContext,
+    checkout: Path,
+    python: Path | None = None,
+    config: list[str] | None = None,
+    gpus: bool | None = None,
+    of_project: str = "",
+    *,
+    trial: bool = True,
+    reset: bool = False,
+    in_place: bool = False,
+    dry_run: bool = False,
+) -> tuple[RegistrationResult, tuple[str, ...]]:
+    """Try and register a project, print the result, and return it with the project's configs. Exit if that fails."""
     checkout = normalize_project_path(checkout)
     try:
         if not dry_run and wizard.should_run_wizard(checkout):
             wizard.prompt_for_stages(checkout)
         manifest.find_python(checkout, python)  # Report a wrong path even if no node is running.
-        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+        client = call.client
+        with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             checkout = find_registered_spelling({row.name: row for row in client.settings().settings}, checkout)
             interpreter = manifest.find_python(checkout, python)
             registration = ProjectRegistration(client, checkout, interpreter, gpus, config, of_project)
@@ -112,13 +135,10 @@ def register_project(
             call.emit(result, format_registration_result)
             if succeeded and stages and jobs and not call.as_json and not registration.project.evaluation_only:
                 wait_for_first_job(client, registration.keys[0])
-            if succeeded and stages and not call.as_json:
-                call.emit(
-                    result, lambda value: format_next_steps(value, registration.keys[0], client.session.current_url)
-                )
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     if not succeeded:
         raise Exit(EXIT_REFUSED)
     for trial_result in trials:
         shutil.rmtree(trial_result.place, ignore_errors=True)
+    return result, registration.keys

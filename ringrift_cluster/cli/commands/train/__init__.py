@@ -1,0 +1,1 @@
+"""The `train` command, which combines `serve`, `configs create` or `projects add`, and a live view."""

@@ -1,0 +1,172 @@
+"""Finds the cluster for `train`, and runs a local node if none is configured."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+from click.core import ParameterSource
+
+from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.cli.render.progress import show_progress
+from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, build_missing_home_warning
+from ringrift_cluster.config.members import Member, SettingsError, parse_member, read_stored_node_id
+from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.node.local_node import OtherClusterError, find_folder_of_saved_cluster, find_local_voter
+from statemachine.feature_levels import BASE_LEVEL
+
+LOG_FILE = "node.log"
+#: At this size, the log is renamed before the node starts, and replaces the previous such file.
+MAX_LOG_BYTES = 16 << 20
+CONNECT_TIMEOUT_S, POLL_INTERVAL_S = 2.0, 0.1
+#: A node stops its jobs within their grace periods.
+START_TIMEOUT_S, STOP_TIMEOUT_S = 120.0, 300.0
+
+
+@dataclass(frozen=True)
+class LocalNodePlan:
+    """The local node that `train` must start."""
+
+    url: str
+    data_dir: Path
+    is_new: bool
+
+    @property
+    def log_path(self) -> Path:
+        return self.data_dir / LOG_FILE
+
+
+def find_cluster(call: CliContext) -> str | LocalNodePlan:
+    """Return the addresses of the cluster to use, or else the local node to start. Exit if neither is certain."""
+    if _is_cluster_configured(call):
+        return call.api
+    default_node = parse_member(DEFAULT_API.removeprefix("http://"))
+    try:
+        settings = load_node_settings({})
+        node = parse_member(f"{default_node.host}:{settings.port}") if settings.port else default_node
+        if _is_listening(node):
+            return node.url
+        node = find_local_voter(settings)
+        is_new = read_stored_node_id(settings.data_dir) is None
+    except OtherClusterError as error:
+        raise fail(
+            f"no node responds at {DEFAULT_API}, and `train` does not start a local node, because {error.reason}. "
+            "Start that cluster's node, or specify its address with --api.",
+            EXIT_UNAVAILABLE,
+        ) from error
+    except SettingsError as error:
+        raise fail(str(error), EXIT_USAGE) from error
+    return node.url if _is_listening(node) else LocalNodePlan(node.url, settings.data_dir, is_new)
+
+
+def _is_cluster_configured(call: CliContext) -> bool:
+    """Credentials count too, because the default address may be a tunnel that is down."""
+    has_address = click.get_current_context().get_parameter_source("api") is not ParameterSource.DEFAULT
+    has_credentials = call.token_file is not None or any(map(os.environ.get, CONNECTION_VARIABLES))
+    return has_address or has_credentials or bool(find_folder_of_saved_cluster() or build_missing_home_warning())
+
+
+def _is_listening(node: Member) -> bool:
+    """Only a refused connection shows that no node is there. A frozen node may not accept one in time."""
+    try:
+        socket.create_connection((node.host, node.port), CONNECT_TIMEOUT_S).close()
+    except ConnectionRefusedError:
+        return False
+    except OSError:
+        pass
+    return True
+
+
+class LocalNode:
+    """A `serve` process, which exits with this process even after `kill -9`."""
+
+    def __init__(self, plan: LocalNodePlan) -> None:
+        self.plan = plan
+        try:
+            plan.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with suppress(FileNotFoundError):
+                if plan.log_path.stat().st_size > MAX_LOG_BYTES:
+                    plan.log_path.replace(f"{plan.log_path}.1")
+            with plan.log_path.open("ab") as log:
+                self._log_start = log.tell()
+                command = [sys.executable, "-P", "-m", "ringrift_cluster", "serve", "--stop-jobs"]
+                # In its own session, the node does not receive Ctrl-C before the training has been paused.
+                self._process = subprocess.Popen(
+                    [*command, "--exit-with-parent", str(os.getpid())],
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                )
+        except OSError as error:
+            reason = diagnose_error(plan.data_dir, error)
+            raise fail(
+                f"cannot start a node in {plan.data_dir}: {reason}; set RINGRIFT_DATA_DIR to another directory.",
+                EXIT_USAGE,
+            ) from error
+
+    @property
+    def is_running(self) -> bool:
+        return self._process.poll() is None
+
+    def exit_if_stopped(self) -> None:
+        """Exit with the node's last message if its process has ended."""
+        if (code := self._process.poll()) is None:
+            return
+        with self.plan.log_path.open("rb") as log:
+            log.seek(max(self._log_start, self.plan.log_path.stat().st_size - 4096))
+            errors = [
+                line for line in log.read().decode(errors="replace").splitlines() if line.startswith("ringrift-node: ")
+            ]
+        cause = f"{errors[-1].removeprefix('ringrift-node: ').rstrip('.')}; " if errors else ""
+        raise fail(
+            f"the local node has exited with code {code}: {cause}its log is {self.plan.log_path}.", EXIT_UNAVAILABLE
+        )
+
+    def wait_until_ready(self) -> None:
+        """Wait until the cluster has its feature level, and the node has reported its resources."""
+        deadline_s = time.monotonic() + START_TIMEOUT_S
+        with show_progress("starting a local node"), Client(self.plan.url, retry_s=0) as client:
+            while time.monotonic() < deadline_s:
+                self.exit_if_stopped()
+                with suppress(ClientError):
+                    status = client.status()
+                    is_raised = status.feature_level > BASE_LEVEL or not self.plan.is_new
+                    if status.ready and status.leader_id and status.alive_peers and is_raised:
+                        return
+                time.sleep(POLL_INTERVAL_S)  # A starting node cannot notify this process.
+        raise fail(
+            f"the local node was not ready within {START_TIMEOUT_S:g} s; its log is {self.plan.log_path}.",
+            EXIT_UNAVAILABLE,
+        )
+
+    def stop(self) -> None:
+        """Stop the node and its jobs. A further Ctrl-C ends the wait, and the node then finishes by itself."""
+        with catch_termination_signals() as is_interrupted, show_progress("stopping the node and its jobs"):
+            self._process.send_signal(signal.SIGTERM)
+            deadline_s = time.monotonic() + STOP_TIMEOUT_S
+            while self.is_running and not is_interrupted() and time.monotonic() < deadline_s:
+                with suppress(subprocess.TimeoutExpired):
+                    self._process.wait(POLL_INTERVAL_S)
+
+
+@contextmanager
+def run_local_node(plan: LocalNodePlan) -> Iterator[LocalNode]:
+    node = LocalNode(plan)
+    try:
+        node.wait_until_ready()
+        yield node
+    finally:
+        node.stop()

@@ -1,0 +1,96 @@
+"""The live view of `train`: a line for each promotion, failure and alert, above the current progress."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+from executors.text.plurals import format_count
+from ringrift_cluster.cli.commands.events import format_event_line
+from ringrift_cluster.cli.core.work_names import replace_ids_with_names
+from ringrift_cluster.cli.render.format import escape_to_one_line
+from ringrift_cluster.cli.render.live_area import can_redraw
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.progress import format_progress_bar
+from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
+from ringrift_cluster.client import Client
+from ringrift_cluster.client.operations._event_stream import stream_events
+from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD, EventQuery
+from ringrift_cluster.protocol.overview import ConfigOverview, OverviewQuery, StageOverview, StageState
+
+#: Without a terminal, the progress is printed as a line at this interval.
+PROGRESS_LINE_INTERVAL_S = 60.0
+STAGE_TITLES = {"selfplay": "Self-play", "training": "Training", "gating": "Gating"}
+STAGE_BAR_WIDTH = 16
+EVENT_STYLES = {"ModelPromoted": Style.GOOD, "JobFailed": Style.BAD, "WorkFailed": Style.BAD}
+
+
+class TrainingView:
+    """Shows some configs and their branches. The methods raise ClientError."""
+
+    def __init__(self, client: Client, configs: Sequence[str], last_seq: int) -> None:
+        self._client = client
+        self._configs = configs
+        self._last_seq = last_seq
+        self._alert_kinds: set[str] = set()
+        self._next_line_s = 0.0
+
+    def refresh(self, show_lines: Callable[..., None]) -> None:
+        self._print_events()
+        self._print_new_alerts()
+        rows = self.fetch_rows()
+        show_lines("", *(line for row in rows for line in format_progress(row)))
+        if not can_redraw(sys.stderr) and time.monotonic() >= self._next_line_s:
+            self._next_line_s = time.monotonic() + PROGRESS_LINE_INTERVAL_S
+            for row in rows:
+                print_timed_line(f"{format_summary(row)}; {row.activity}")
+
+    def fetch_rows(self) -> list[ConfigOverview]:
+        queries = (OverviewQuery(config=config, stages=True) for config in self._configs)
+        return [row for query in queries for row in self._client.overview(query).configs if not row.parent]
+
+    def _print_events(self) -> None:
+        # All kinds are read, because the position in a filtered list would fall behind the retained events.
+        query = EventQuery(since=self._last_seq)
+        for event in self._client.stream(stream_events(self._client.session, query, sentences=True)):
+            self._last_seq = event.seq
+            config = event.detail.get("config", "")
+            is_about_other_work = "type" in event.detail and not config
+            if event.kind in ANNOUNCED_KINDS and config in ("", *self._configs) and not is_about_other_work:
+                sentence = event.detail.get(SENTENCE_FIELD) or format_event_line(event, event.at_ms)
+                print_timed_line(sentence, EVENT_STYLES.get(event.kind, Style.PLAIN))
+
+    def _print_new_alerts(self) -> None:
+        alerts = self._client.status().alarms
+        for alert in alerts:
+            if alert.kind not in self._alert_kinds:
+                print_timed_line(f"Alert: {replace_ids_with_names(self._client, alert.sentence)}", Style.WARNING)
+        self._alert_kinds = {alert.kind for alert in alerts}
+
+
+def print_timed_line(text: str, style: Style = Style.PLAIN) -> None:
+    print_text(join_styled(time.strftime("%H:%M:%S"), "  ", style_text(escape_to_one_line(text), style)))
+
+
+def format_summary(row: ConfigOverview) -> str:
+    rating = f", {'' if row.is_anchored else '~'}{row.elo:z,.0f} Elo" if row.elo is not None else ""
+    champion = f"champion {row.champion}{rating}" if row.champion else "no champion yet"
+    return f"{row.config}: {champion}, {row.games:,} games, {format_count(row.promotions, 'promotion')}"
+
+
+def format_progress(row: ConfigOverview) -> Iterator[str]:
+    yield format_summary(row)
+    if not row.stages:
+        yield f"  {row.activity}{': ' * bool(row.detail)}{row.detail}"
+    for stage in row.stages:
+        yield f"  {STAGE_TITLES.get(stage.stage, stage.stage):<11}{_format_stage(stage)}"
+
+
+def _format_stage(stage: StageOverview) -> str:
+    # A queued stage only waits for another stage, which the view shows too.
+    detail = "queued" if stage.state is StageState.QUEUED else stage.detail
+    text = f"{stage.summary}; {detail}" if detail else stage.summary
+    if stage.progress is None:
+        return text
+    return f"{format_progress_bar(stage.progress.count, stage.progress.target, STAGE_BAR_WIDTH)}  {text}"
