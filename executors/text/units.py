@@ -72,6 +72,36 @@ def format_exact_size(size_bytes: int) -> str:
     return f"{size_bytes}B"
 
 
+def format_readable_duration(duration_ms: float) -> str:
+    """Format a duration to the millisecond, such as `8 h 20 min`. The text parses back to the same duration."""
+    remainder_ms = round(duration_ms)
+    if not remainder_ms:
+        return f"{duration_ms:.2g} ms" if duration_ms else "0"
+    parts = []
+    for unit in ("d", "h", "min", "s", "ms"):
+        count, remainder_ms = divmod(remainder_ms, _MS_PER_UNIT[unit])
+        if count:
+            parts.append(f"{count} {unit}")
+    return " ".join(parts)
+
+
+def format_readable_size(size_bytes: int) -> str:
+    """Format a size in a binary unit, such as `16 GiB`. A round decimal size has both forms: `14.9 GiB (16 GB)`.
+
+    Only an exact number has no decimal place.
+    """
+    if size_bytes < 1024:
+        return f"{size_bytes} B" if size_bytes else "0"
+    unit = next(unit for unit in ("TiB", "GiB", "MiB", "KiB") if size_bytes >= _BYTES_PER_UNIT[unit])
+    if size_bytes % _BYTES_PER_UNIT[unit] == 0:
+        return f"{size_bytes // _BYTES_PER_UNIT[unit]} {unit}"
+    text = f"{size_bytes / _BYTES_PER_UNIT[unit]:.1f} {unit}"
+    for decimal_unit in ("TB", "GB", "MB"):
+        if size_bytes % _BYTES_PER_UNIT[decimal_unit] == 0:
+            return f"{text} ({size_bytes // _BYTES_PER_UNIT[decimal_unit]} {decimal_unit})"
+    return text
+
+
 def parse_size(text: str, *, base: Literal[1000, 1024]) -> ParsedSize:
     """Parse a size such as `4096`, `1,5GB`, `8 GiB` or `100Mbit/s`, ignoring the unit's case. Raises ValueError.
 

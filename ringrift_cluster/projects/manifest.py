@@ -33,6 +33,8 @@ from ringrift_cluster.projects.manifest_tables import (
     stringify_values,
 )
 from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.unit_values import list_unit_values
+from ringrift_cluster.protocol.unit_warnings import UnitValue
 from statemachine.settings.codec import MAX_KEY, describe_field_conflict
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -261,6 +263,17 @@ def read_build_commands(checkout: Path) -> BuildCommands:
     except ValueError as error:
         raise BadProject(f"{FILE}: {error}") from error
     return build
+
+
+def read_unit_values(checkout: Path) -> list[UnitValue]:
+    """Return the durations and sizes that a project's own `ringrift.toml` sets. Raises BadProject."""
+    if not (checkout / FILE).is_file():
+        return []
+    values = []
+    for name, table in _read_toml(checkout / FILE).items():
+        kind = GameConfig if name in ("loop", "loop_on_cpu") else Template
+        values += list_unit_values(table, kind, name)
+    return values
 
 
 def _activate_python_environment(stage: ProjectStage) -> ProjectStage:

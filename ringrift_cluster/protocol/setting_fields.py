@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from executors.engines import modes as engine_modes
+from executors.engines.learner_parameters import find_declared_parameters
 from executors.jobs import templates
 from executors.text import numbers
 from executors.text.suggestions import known_names_hint
@@ -90,6 +91,26 @@ def reject_default_for_number(
             f"{path}: {given!r} does not reset a parameter, and the program would receive that word; specify the value "
             "itself, or run `ringrift-node projects add DIRECTORY --reset` to restore all values of ringrift.toml"
         )
+
+
+def normalize_job_parameter(value: Any, path: str, text: str, find_template: Callable[[str], Template | None]) -> str:
+    """Respell a built-in program's parameter, such as `1e3`, as the program accepts it. Return other text unchanged."""
+    parent_path, _, field = path.rpartition(".")
+    if parent_path == "defaults":
+        argv = value.get("argv", ())
+    else:
+        part, is_scheduled, _ = path.partition(".params_by_games.")
+        stage_path, _, parent = parent_path.rpartition(".")
+        if not is_scheduled and parent != PARAMS:
+            return text
+        stage = find_parent_object(value, f"{part}.stage.template" if is_scheduled else f"{stage_path}.template")
+        template_name = (stage or {}).get("template")
+        template = find_template(template_name) if isinstance(template_name, str) else None
+        argv = template.argv if template else ()
+    if not isinstance(argv, list | tuple):
+        return text
+    declaration = find_declared_parameters(tuple(map(str, argv))).get(field)
+    return declaration.normalize(text) if declaration else text
 
 
 def is_number(text: str) -> bool:

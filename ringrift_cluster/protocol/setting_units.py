@@ -46,20 +46,37 @@ def parse_units(value: Any, kind: Any, path: str = "") -> Any:
 
     Data that does not fit the type is returned unchanged, for the decoder to reject.
     """
-    return _convert_quantities(value, _get_type_info(kind), "", path, _parse_quantity)
+    return _convert_quantities(value, _get_type_info(kind), "", path, parse_quantity)
 
 
 def parse_setting_units(name: str, value: Any) -> Any:
     """Return the plain data of the setting `name` with its durations and sizes as numbers. Raises ValueError."""
-    return parse_units(value, _get_setting_type(name))
+    return parse_units(value, get_setting_type(name))
 
 
 def format_setting_units(name: str, value: Any) -> Any:
     """Return the plain data of the setting `name` with its durations and sizes as text that parses back exactly."""
-    return _convert_quantities(value, _get_type_info(_get_setting_type(name)), "", "", _format_quantity)
+    return _convert_quantities(value, _get_type_info(get_setting_type(name)), "", "", _format_quantity)
 
 
-def _get_setting_type(name: str) -> Any:
+def list_integer_fields(value: Any, kind: Any, path: str = "") -> list[tuple[str, str, Any]]:
+    """Return the name, the path and the unconverted value of each integer field in plain data of the type `kind`."""
+    fields = []
+
+    def record_field(field: str, field_path: str, given: Any) -> Any:
+        fields.append((field, field_path.lstrip("."), given))
+        return given
+
+    _convert_quantities(value, _get_type_info(kind), "", path, record_field)
+    return fields
+
+
+def build_element_path(path: str, element: Any) -> str:
+    """Return the path of a list element, which includes the element's name if it has one."""
+    return f"{path}.{element['name']}" if isinstance(element, dict) and "name" in element else path
+
+
+def get_setting_type(name: str) -> Any:
     return settings_codec.GROUPS.get(name.partition("/")[0], Any)
 
 
@@ -85,11 +102,15 @@ def _convert_quantities(value: Any, kind: inspect.Type, field: str, path: str, c
                 for key, child in value.items()
             }
         case inspect.CollectionType() if isinstance(value, list | tuple):
-            return [_convert_quantities(child, kind.item_type, field, path, convert) for child in value]
+            return [
+                _convert_quantities(child, kind.item_type, field, build_element_path(path, child), convert)
+                for child in value
+            ]
     return value
 
 
-def _parse_quantity(field: str, path: str, value: Any) -> Any:
+def parse_quantity(field: str, path: str, value: Any) -> Any:
+    """Convert the text of a duration or size field to a number. Return other values unchanged. Raises ValueError."""
     if not isinstance(value, str):
         return value
     try:

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds, View
+from ringrift_cluster.protocol.setting_units import parse_units
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
@@ -65,6 +66,18 @@ class NewItems(Struct, frozen=True, forbid_unknown_fields=True):
     """A request to queue several work items."""
 
     items: list[NewWork]
+
+
+def choose_work_document_type(document: object) -> object:
+    """Return the type of plain data that holds one work item, a list of items, or an object with an `items` list."""
+    if isinstance(document, list):
+        return list[NewWork]
+    return NewItems if isinstance(document, dict) and "items" in document else NewWork
+
+
+def parse_units_in_work_items(document: object) -> object:
+    """Return the plain data of work items with the sizes in their `needs` as numbers. Raises ValueError."""
+    return parse_units(document, choose_work_document_type(document))
 
 
 class Added(Struct, frozen=True, omit_defaults=True):

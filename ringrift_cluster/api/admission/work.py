@@ -18,7 +18,7 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
-from ringrift_cluster.protocol.work import NewItems, NewWork
+from ringrift_cluster.protocol.work import NewItems, NewWork, parse_units_in_work_items
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.replica import Consistency
@@ -41,6 +41,21 @@ _decode_shape = msgspec.json.Decoder(_SubmissionShape).decode
 
 def decode_submitted_work_items(raw: bytes) -> NewWork | list[NewWork]:
     """Decode a single work item, a list of items, or an object of the form {"items": [...]}."""
+    try:
+        return _decode_work_items(raw)
+    except msgspec.ValidationError:
+        # Most requests have no units, so only a refused request takes the slower path through plain data.
+        document = msgspec.json.decode(raw)
+        try:
+            converted = parse_units_in_work_items(document)
+        except ValueError as error:
+            raise msgspec.ValidationError(str(error)) from None
+        if converted == document:
+            raise
+    return _decode_work_items(msgspec.json.encode(converted))
+
+
+def _decode_work_items(raw: bytes) -> NewWork | list[NewWork]:
     if raw.lstrip()[:1] == b"[":
         return _decode_list(raw)
     if b'"items"' in raw and _decode_shape(raw).items is not UNSET:

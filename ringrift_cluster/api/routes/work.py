@@ -69,7 +69,8 @@ async def add_work_items(
 ) -> Added | AddedItems:
     """Queue one or more work items.
 
-    The body is a single item, a list of up to 1000 items, or an object with an `items` list.
+    The body is a single item, a list of up to 1000 items, or an object with an `items` list. A size in `needs` is a
+    number of bytes or a string such as `8GiB`.
 
     For a single item, the response is its result, or a problem document if the item is rejected. For a list, the
     response has one result per item.

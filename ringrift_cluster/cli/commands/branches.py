@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Annotated
 
@@ -27,7 +28,8 @@ from ringrift_cluster.cli.core.player_names import fetch_model_name
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client import Client
+from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
+from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.base import ALL_ROWS
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -44,6 +46,8 @@ from ringrift_cluster.protocol.branches import (
     PopulationStarted,
     PopulationView,
 )
+from ringrift_cluster.protocol.unit_values import list_assigned_config_values
+from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
 
 app = Group(
     help="""Run training experiments that fork a config.
@@ -54,6 +58,7 @@ app = Group(
 )
 
 Name = Annotated[str, Argument(help="The branch name.", names="branch")]
+_HOUR_MS = 3_600_000
 
 
 def parse_gpu_hours(text: str) -> float:
@@ -61,6 +66,7 @@ def parse_gpu_hours(text: str) -> float:
     budget = parse_numeric_argument(text)
     if budget < MIN_GPU_HOURS:
         raise click.BadParameter(f"{text!r} is less than the minimum of {MIN_GPU_HOURS} hours.")
+    warn_about_unit_values([UnitValue("--gpu-hours", Dimension.DURATION, text, budget * _HOUR_MS, _HOUR_MS)])
     return budget
 
 
@@ -95,12 +101,29 @@ def start_experiment_branch(
     request = BranchStart(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
-    call.emit(call.client.branch_start(request), lambda result: _format_branch_start_message(result, config, name))
+    result = call.client.branch_start(request)
+    unit_values = _fetch_overridden_unit_values(call.client, result.branches[0], overrides)
+    call.emit(result, lambda _: _format_branch_start_message(result, config, name, unit_values))
+    warn_about_unit_values(unit_values)
 
 
-def _format_branch_start_message(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
+def _fetch_overridden_unit_values(client: Client, branch: str, overrides: dict[str, str]) -> list[UnitValue]:
+    """Return the durations and sizes among a branch's overrides, with the amounts that the cluster has stored."""
+    if not any(re.search("[_-](ms|bytes)", path + text) for path, text in overrides.items()):
+        return []
+    try:
+        parameters = client.config(branch).parameters
+    except ClientError:
+        return []  # The branch has started, so a node that cannot show it must not make the command fail.
+    return list_assigned_config_values({parameter.path: parameter.text for parameter in parameters}, overrides)
+
+
+def _format_branch_start_message(
+    result: BranchesStarted, config: str, name: str, unit_values: list[UnitValue]
+) -> Iterable[Printable]:
     runs = [*result.branches, *result.controls]
     yield f"{', '.join(result.branches)} {'is' if len(result.branches) == 1 else 'are'} training alongside {config}"
+    yield from format_unit_values(unit_values)
     if result.repeat:
         yield "the branch already exists; no new runs were started"
     if result.controls:

@@ -24,7 +24,12 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.default_config import OptionalConfig
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.configs import format_changed_values, format_limit, format_limits
+from ringrift_cluster.cli.render.configs import (
+    format_changed_values,
+    format_limit,
+    format_limits,
+    warn_about_assigned_units,
+)
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
@@ -133,9 +138,11 @@ def set_config_values(
     The limits pause_after_generations=10, pause_after=8h and pause_after_cost=25 count from now. The value `none`
     removes a limit.
     """
-    result = call.client.config_set(config, parse_assignments(values), expected_version=expected_version, by=by)
+    new_values = parse_assignments(values)
+    result = call.client.config_set(config, new_values, expected_version=expected_version, by=by)
     warnings = [*result.warnings, *_describe_unmet_new_requirements(call.client, result)]
     call.emit(replace(result, warnings=warnings), _format_change)
+    warn_about_assigned_units(result, new_values)
 
 
 def _describe_unmet_new_requirements(client: Client, result: ConfigChanged) -> list[str]:
@@ -175,7 +182,9 @@ def copy_config(
     """
     validate_config_name(name)
     new_values = parse_assignments(values or ())
-    call.emit(call.client.config_create(name, new_values, copy_of=config, by=by), _format_created_copy)
+    result = call.client.config_create(name, new_values, copy_of=config, by=by)
+    call.emit(result, _format_created_copy)
+    warn_about_assigned_units(result, new_values)
 
 
 def _format_created_copy(result: ConfigChanged) -> Iterable[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from executors.text.plurals import format_count
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     CliContext,
@@ -74,7 +75,8 @@ def drain_gpu(
     """Stop scheduling jobs on one GPU. The node's other GPUs are not affected."""
     gpu = _expand_gpu_uuid(call, node, gpu)
     result = call.client.drain_gpu(node, gpu, reason=reason, for_s=for_s)
-    call.emit(result, make_outcome_renderer(f"{gpu} on {node} will receive no new jobs"))
+    period = f" for {format_readable_duration(for_s * 1000)}" if for_s else ""
+    call.emit(result, make_outcome_renderer(f"{gpu} on {node} will receive no new jobs{period}"))
 
 
 @gpus_app.command("undrain")

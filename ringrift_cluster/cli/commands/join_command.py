@@ -11,10 +11,10 @@ import click
 import msgspec
 
 from executors.storage.addresses import is_loopback
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.settings_loader import load_node_settings
@@ -86,7 +86,7 @@ def print_join_command(
         return
     click.echo("\n".join(f"{variable}={text}" for variable, text in variables.items()) if env else line)
     print_text(
-        f"This secret expires in {format_duration(int(lifetime_s * 1000))}. To revoke it and its nodes, run"
+        f"This secret expires in {format_readable_duration(lifetime_s * 1000)}. To revoke it and its nodes, run"
         f" `ringrift-node cluster tokens revoke {token.name} --nodes`.",
         err=True,
     )

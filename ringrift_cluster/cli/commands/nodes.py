@@ -9,6 +9,7 @@ from typing import Annotated
 from click.exceptions import Exit
 
 from executors.text.plurals import format_count
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -138,12 +139,16 @@ def drain_node(
     # A deadline of 0 means no deadline, so --stop-jobs uses 1 ms.
     deadline_s = 0.001 if stop_jobs else parse_duration_seconds(deadline)
     result = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
+    message = f"{node_id} will receive no new jobs"
+    if stop_jobs:
+        message += " and its jobs are being stopped"
+    elif deadline_s:
+        message += f"; its remaining jobs are stopped in {format_readable_duration(deadline_s * 1000)}"
     if not monitor:
-        message = f"{node_id} will receive no new jobs"
-        if stop_jobs:
-            message += " and its jobs are being stopped"
         call.emit(result, make_outcome_renderer(message))
         return
+    if deadline_s and not stop_jobs and not call.as_json:
+        call.emit(result, make_outcome_renderer(message))
     progress = DrainProgress(node_id, (), 0)
     try:
         for progress in watch_drain(call.client, node_id, deadline_s):

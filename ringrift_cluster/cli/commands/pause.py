@@ -9,7 +9,12 @@ from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.configs import format_changed_values, format_limits, format_pause
+from ringrift_cluster.cli.render.configs import (
+    format_changed_values,
+    format_limits,
+    format_pause,
+    warn_about_assigned_units,
+)
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
 from statemachine.feature_levels import CONFIG_CONTROLS
@@ -50,7 +55,9 @@ def pause_config(
         )
     if reason:
         raise fail("--reason applies only to an immediate pause; a limit is recorded as its own reason.", EXIT_USAGE)
-    call.emit(call.client.config_set(config, limits, by=by), _format_new_limits)
+    result = call.client.config_set(config, limits, by=by)
+    call.emit(result, _format_new_limits)
+    warn_about_assigned_units(result, limits)
 
 
 def resume_config(
@@ -66,7 +73,9 @@ def resume_config(
     A limit that the config has reached is removed. Its other limits keep their remaining amounts.
     """
     limits = collect_limits(pause_after_generations, pause_after, pause_after_cost)
-    call.emit(call.client.config_resume(config, limits, by=by), _format_resumption)
+    result = call.client.config_resume(config, limits, by=by)
+    call.emit(result, _format_resumption)
+    warn_about_assigned_units(result, limits)
 
 
 def pause_config_or_cluster(

@@ -11,8 +11,9 @@ import msgspec
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
-from ringrift_cluster.cli.commands.work import parse_resource_needs
+from ringrift_cluster.cli.commands.work import list_needed_sizes, parse_resource_needs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_USAGE, CliContext, fail, parse_name_value_pair
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
@@ -21,6 +22,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import find_project
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_text
+from ringrift_cluster.cli.render.unit_values import format_unit_value
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.decoding import describe_error
@@ -83,6 +85,7 @@ def run_command(
         priority=priority,
     )
     _validate_request(request)
+    _print_limits(request, has_timeout=timeout != "7d")
     client = call.client
     if detach:
         call.emit(client.run_command(_resolve_project_path(client, request)), _format_detached_command)
@@ -107,6 +110,13 @@ def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:
     if needs.nodes > 1:
         raise fail(f"a command runs on one node, but --needs has nodes={needs.nodes}; omit it.", EXIT_USAGE)
     return replace(needs, gpus=gpus or needs.gpus, peers=(node,) if node else needs.peers)
+
+
+def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
+    limits = [f"timeout: {format_readable_duration(request.timeout_seconds * 1000)}"] if has_timeout else []
+    limits += map(format_unit_value, list_needed_sizes(request.needs))
+    if limits:
+        _print_notice(", ".join(limits))
 
 
 def _resolve_project_path(client: Client, request: NewCommand) -> NewCommand:

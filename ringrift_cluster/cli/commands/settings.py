@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
@@ -18,14 +18,17 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Printable
+from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.prices import PRICE_FIELDS, parse_price
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.setting_units import format_setting_units, parse_setting_units
+from ringrift_cluster.protocol.setting_units import format_setting_units, get_setting_type, parse_setting_units
 from ringrift_cluster.protocol.settings import SettingChanged, SettingView
+from ringrift_cluster.protocol.unit_values import list_assigned_setting_values, list_unit_values
+from ringrift_cluster.protocol.unit_warnings import UnitValue
 from statemachine.cluster.tombstones import SEED_AUTHOR
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
@@ -106,16 +109,22 @@ def replace_setting(
         fields = msgspec.json.decode(text)
     except (text_files.InvalidTextError, *UNDECODABLE) as error:
         raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
+    unit_values = list_unit_values(fields, get_setting_type(setting_storage_key(name)))
+    warn_about_unit_values(unit_values)
     # Nodes of older releases accept only numbers. The node reports a value with an invalid unit.
     with suppress(ValueError):
         fields = parse_setting_units(setting_storage_key(name), fields)
     encoded = msgspec.Raw(msgspec.json.encode(fields))
     outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
-    call.emit(outcome, partial(format_changed_setting, f"{name} is set"))
+    nonzero_values = [unit_value for unit_value in unit_values if unit_value.amount]
+    call.emit(outcome, partial(format_changed_setting, f"{name} is set", unit_values=nonzero_values))
 
 
-def format_changed_setting(confirmation: str, outcome: SettingChanged) -> Iterable[Printable]:
+def format_changed_setting(
+    confirmation: str, outcome: SettingChanged, unit_values: Sequence[UnitValue] = ()
+) -> Iterable[Printable]:
     yield mark_verbatim(confirmation)
+    yield from format_unit_values(unit_values)
     yield from (f"warning: {warning}" for warning in outcome.warnings)
 
 
@@ -129,8 +138,13 @@ def change_setting_fields(
     """Change individual fields of a cluster setting."""
     current = _fetch_current_setting(call.client, setting_storage_key(name))
     value = msgspec.json.decode(bytes(current.value))
+    assignments: dict[str, str] = {}
     for text in fields:
         path, new_value = parse_name_value_pair(text, "the field")
+        new_value = setting_fields.normalize_job_parameter(
+            value, path, new_value, partial(_read_job_template, call.client)
+        )
+        assignments[path] = new_value
         if current.name.startswith("machine/") and path in PRICE_FIELDS:
             value = _replace_machine_price(value, path, new_value)
             continue
@@ -143,12 +157,19 @@ def change_setting_fields(
         setting_fields.copy_inherited_needs(value, path, partial(_read_job_template, call.client))
         try:
             setting_fields.reject_default_for_number(value, path, new_value, partial(_read_job_template, call.client))
-            setting_fields.change_field(name, value, path, new_value)
+            setting_fields.change_field(current.name, value, path, new_value)
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
         fix_sizes(value, [path])
+    unit_values = list_assigned_setting_values(current.name, value, assignments)
+    # The warnings come first, because they may explain why the cluster refuses the value.
+    warn_about_unit_values(unit_values)
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
-    call.emit(outcome, partial(format_changed_setting, f"changed {name}: {', '.join(fields)}"))
+    # A duration or size is shown only as it was stored, because its spelling may suggest another amount.
+    unit_paths = {unit_value.name for unit_value in unit_values}
+    other_fields = ", ".join(f"{path}={text}" for path, text in assignments.items() if path not in unit_paths)
+    confirmation = f"changed {name}: {other_fields}" if other_fields else f"changed {name}"
+    call.emit(outcome, partial(format_changed_setting, confirmation, unit_values=unit_values))
 
 
 def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from executors.text.plurals import format_count
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -48,23 +49,24 @@ def create_token(
     """Create a token and show its secret once."""
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
     if out is None:
-        call.emit(call.client.token_create(request), _format_token_with_secret)
+        call.emit(call.client.token_create(request), lambda value: _format_token_with_secret(value, expires_s))
         return
     if str(out) == "-":
         raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
     created = create_token_file(call.client, request, out)
     call.emit(
         msgspec.structs.replace(created, secret=""),
-        lambda value: [*_format_token_creation_message(value), f"secret written to {out}"],
+        lambda value: [*_format_token_creation_message(value, expires_s), f"secret written to {out}"],
     )
 
 
-def _format_token_creation_message(value: Made) -> Iterable[str]:
-    yield f"created token {value.name} with scope {value.scope}"
+def _format_token_creation_message(value: Made, lifetime_s: float) -> Iterable[str]:
+    expiry = f"; it expires in {format_readable_duration(lifetime_s * 1000)}" if lifetime_s else ""
+    yield f"created token {value.name} with scope {value.scope}{expiry}"
 
 
-def _format_token_with_secret(value: Made) -> Iterable[Printable]:
-    yield from _format_token_creation_message(value)
+def _format_token_with_secret(value: Made, lifetime_s: float) -> Iterable[Printable]:
+    yield from _format_token_creation_message(value, lifetime_s)
     yield "secret (shown only once):"
     yield value.secret
 

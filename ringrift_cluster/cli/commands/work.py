@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from click.exceptions import Exit
@@ -36,6 +36,7 @@ from ringrift_cluster.cli.render.format import (
 )
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import WIDE_MARK, Cells, Printable
+from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.protocol.decoding import (
@@ -43,6 +44,8 @@ from ringrift_cluster.protocol.decoding import (
     describe_error,
     drop_nulls_and_convert_whole_floats,
 )
+from ringrift_cluster.protocol.unit_values import list_unit_values
+from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
@@ -50,7 +53,9 @@ from ringrift_cluster.protocol.work import (
     NewItems,
     NewWork,
     WorkFilter,
+    choose_work_document_type,
     fill_in_spec_defaults,
+    parse_units_in_work_items,
 )
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
@@ -99,6 +104,7 @@ def add_work_items(
         raise fail("work add requires either a work type or --file, but not both.", EXIT_USAGE)
     if file is not None:
         items = _read_work_items(file)
+        warn_about_unit_values(duration for item in items for duration in _list_item_durations(item))
     else:
         base_item = NewWork(
             work_type=work_type or "",
@@ -121,13 +127,32 @@ def add_work_items(
     if input_:
         inputs = tuple(_parse_and_upload_work_input(text, config, call.client) for text in input_)
         items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
+    stored_lines = format_unit_values(value for item in items for value in _list_item_unit_values(item))
     if len(items) == 1:
-        call.emit(call.client.work_add(items[0]), _format_queued_item_result)
+        call.emit(call.client.work_add(items[0]), lambda added: [*_format_queued_item_result(added), *stored_lines])
         return
     response = call.client.work_add_many(items)
-    call.emit(response, _format_queued_batch_result)
+    call.emit(response, lambda _: [*_format_queued_batch_result(response), *(stored_lines if response.count else ())])
     if response.rejected:
         raise Exit(EXIT_REFUSED)
+
+
+def list_needed_sizes(needs: Needs | None) -> list[UnitValue]:
+    """Return the sizes that a job requires, without those that are 0."""
+    return [value for value in list_unit_values(msgspec.to_builtins(needs), Needs) if value.amount]
+
+
+def _list_item_unit_values(item: NewWork) -> list[UnitValue]:
+    return [*list_needed_sizes(item.needs), *_list_item_durations(item)]
+
+
+def _list_item_durations(item: NewWork) -> list[UnitValue]:
+    seconds_by_field = {"timeout_seconds": item.timeout_seconds, "ttl_seconds": item.ttl_seconds}
+    return [
+        UnitValue(field, Dimension.DURATION, str(seconds), seconds * 1000, fixed_unit=1000)
+        for field, seconds in seconds_by_field.items()
+        if seconds
+    ]
 
 
 def parse_byte_size_option(text: str) -> int:
@@ -149,7 +174,9 @@ def parse_resource_needs(text: str) -> Needs | None:
         if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
             fields[field] = [*fields.get(field, ()), value]
         elif name.endswith("_bytes"):
-            fields[name] = str(parse_byte_size_option(value))
+            size_bytes = parse_byte_size_option(value)
+            warn_about_unit_values([UnitValue(name, Dimension.SIZE, value, size_bytes)])
+            fields[name] = str(size_bytes)
         else:
             fields[name] = value
     try:
@@ -192,6 +219,8 @@ def _read_work_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
         values = drop_nulls_and_convert_whole_floats(text_files.parse_json_lines(read_text_argument(file)))
+        _warn_about_sizes_in_file(values)
+        values = list(map(parse_units_in_work_items, values))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return coerce_values_to_type(values, list[NewWork])
         document = values[0]
@@ -204,6 +233,11 @@ def _read_work_items(file: str) -> list[NewWork]:
         )
     except ValueError as error:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
+
+
+def _warn_about_sizes_in_file(documents: list[Any]) -> None:
+    sizes = (list_unit_values(document, choose_work_document_type(document)) for document in documents)
+    warn_about_unit_values(size for document_sizes in sizes for size in document_sizes)
 
 
 def _append_number_to_work_id(item: NewWork, number: int) -> NewWork:

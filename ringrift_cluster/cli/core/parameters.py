@@ -109,10 +109,21 @@ class DurationRange(click.FloatRange):
                     self.fail(f"{value!r} is not valid; {error}.", param, ctx)
         if self._kind is int and number % 1:
             self.fail(f"{value!r} is not a whole number of the option's unit.", param, ctx)
-        return self._kind(super().convert(number, param, ctx))
+        converted = self._kind(super().convert(number, param, ctx))
+        if isinstance(value, str) and param is not None and not (ctx and ctx.resilient_parsing):
+            _warn_about_duration(param.opts[0], value, converted * self._unit_ms)
+        return converted
 
     def _describe_range(self) -> str:
         return "" if (self.min, self.max) == (None, None) else super()._describe_range()
+
+
+def _warn_about_duration(option: str, written: str, duration_ms: float) -> None:
+    # Imported here because most commands have no duration.
+    from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
+    from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
+
+    warn_about_unit_values([UnitValue(option, Dimension.DURATION, written, duration_ms)])
 
 
 def build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_duration, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
+from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.protocol.configs import (
     ChangedValue,
     ConfigChanged,
@@ -16,6 +17,8 @@ from ringrift_cluster.protocol.configs import (
     HeadView,
 )
 from ringrift_cluster.protocol.overview import MachineTimeShares
+from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
+from ringrift_cluster.protocol.unit_warnings import format_amount
 from statemachine.commands.configs import LimitKind
 
 
@@ -78,6 +81,18 @@ def format_changed_values(result: ConfigChanged) -> Iterator[str]:
     yield from (f"warning: {warning}" for warning in result.warnings)
 
 
+def warn_about_assigned_units(result: ConfigChanged, assignments: Mapping[str, str]) -> None:
+    """Print a warning for each ambiguous or implausible duration or size among NAME=VALUE arguments."""
+    texts = {value.path: value.new for value in result.values}
+    warn_about_unit_values(list_assigned_config_values(texts, assignments))
+
+
+def _format_stored_text(path: str, text: str | None) -> str:
+    if unit_value := parse_config_text(path, text):
+        return format_amount(unit_value.dimension, unit_value.amount)
+    return "none" if text is None else text or '""'
+
+
 def _format_changed_value(value: ChangedValue) -> str:
-    old, new = ("none" if text is None else text or '""' for text in (value.old, value.new))
-    return f"{value.path}: {new} (as before)" if old == new else f"{value.path}: {old} -> {new}"
+    old, new = (_format_stored_text(value.path, text) for text in (value.old, value.new))
+    return f"{value.path}: {new} (as before)" if value.old == value.new else f"{value.path}: {old} -> {new}"

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from executors.text.plurals import format_count
+from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, parse_name_value_pair
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -54,10 +55,11 @@ def start_ssh_tournament(
         params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
         dry_run=dry_run,
     )
-    call.emit(call.client.ssh_tournament_run(request), _format_tournament_start_message)
+    result = call.client.ssh_tournament_run(request)
+    call.emit(result, lambda _: _format_tournament_start_message(result, job_timeout_sec))
 
 
-def _format_tournament_start_message(value: SshTournamentStarted) -> Iterable[Printable]:
+def _format_tournament_start_message(value: SshTournamentStarted, timeout_s: float) -> Iterable[Printable]:
     games = sum(item.games for item in value.items)
     items = format_count(len(value.items), "item")
     yield (
@@ -65,6 +67,7 @@ def _format_tournament_start_message(value: SshTournamentStarted) -> Iterable[Pr
         f"{format_count(games, 'game')} in {items}"
     )
     yield f"hosts: {', '.join(value.hosts)}"
+    yield f"time limit of each attempt: {format_readable_duration(timeout_s * 1000)}"
     if value.status == "planned":
         yield Table.from_objects(value.items, "item=work_id a b games")
 

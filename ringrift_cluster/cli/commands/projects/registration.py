@@ -21,6 +21,7 @@ from ringrift_cluster.cli.commands.projects.trial_output import start_trial_prog
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import capabilities as abilities
 from ringrift_cluster.projects import (
@@ -41,6 +42,7 @@ from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingView
+from ringrift_cluster.protocol.unit_warnings import Dimension
 from statemachine.feature_levels import (
     ALL_PROJECT_SETTINGS,
     CHAINED_WORK,
@@ -103,6 +105,7 @@ class ProjectRegistration:
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedCodeVersion | None = None
+        _print_unit_values(project.checkout)
 
     def _build_config(self, project: Project, key: str) -> GameConfig:
         config = manifest.build_game_config(project, key)
@@ -320,6 +323,15 @@ class ProjectRegistration:
             players = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig).players
             warnings += player_counts.list_player_count_warnings(self._current_settings, key, players)
         return replace(result, requirements=stages, warnings=warnings)
+
+
+def _print_unit_values(checkout: Path) -> None:
+    """Echo the durations in `ringrift.toml` and print the warnings. The table of requirements shows the sizes."""
+    values = manifest.read_unit_values(checkout)
+    durations = [format_unit_value(value) for value in values if value.amount and value.dimension is Dimension.DURATION]
+    if durations:
+        print_text(f"{manifest.FILE} sets {', '.join(durations)}", err=True)
+    warn_about_unit_values(values)
 
 
 def _build_project_settings(

@@ -12,9 +12,12 @@ from executors.jobs import secrets_file
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.context import parse_name_value_pair
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.unit_values import list_node_unit_values
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import read_ca_and_revocation_list
 from ringrift_cluster.extensions.ssh_fleet.workflows.install import get_wheel_or_raise
@@ -28,7 +31,8 @@ REQUIRED_SETTINGS = ("node_id", "cluster", "data_dir")
 def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[str, Any]:
     """Parse --set arguments. Values are decoded as JSON if possible, and null removes a setting.
 
-    Set `validate` if the node runs this release, whose settings are known. Raises ValueError or SettingsError.
+    Set `validate` if the node runs this release, whose settings are known. Durations and sizes are then echoed on
+    stderr. Raises ValueError or SettingsError.
     """
     values: dict[str, Any] = {}
     for assignment in assignments:
@@ -44,7 +48,10 @@ def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[s
         if validate:
             _check_setting_name("--set", name)
     if validate:
-        load_node_settings(values)
+        unit_values = list_node_unit_values(values, load_node_settings(values))
+        for unit_value in unit_values:
+            print_text(format_unit_value(unit_value), err=True)
+        warn_about_unit_values(unit_values)
     return values
 
 

@@ -212,3 +212,8 @@ def test_invalid_range_is_rejected_and_no_member_starts(
     code = 2 if said.isdecimal() else 1
     assert mentions(cli("population", GAME, "--gpu-hours", "40", "--vary", *words, code=code), said)
     assert not fleet.state.branches
+
+
+def test_start_echoes_the_stored_durations_and_sizes(cli):
+    output = cli("start", GAME, "slow", "training.timeout_ms=30M", "training.ram_bytes=16")
+    assert all(text in output for text in ("8 h 20 min", "30min", "16 B", "16GiB"))
