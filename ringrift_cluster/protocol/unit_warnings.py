@@ -72,6 +72,7 @@ _RANGES_BY_FIELD = {
     **dict.fromkeys(("timeout_ms", "hung_floor_ms", "idle_ms", "scrub_ms", "store_audit_ms"), _LONG_DURATION),
     **dict.fromkeys(("work_ms", "dead_peer_ms", "token_ms", "pause_after"), _LONG_DURATION),
     **dict.fromkeys(("--expires", "--expires-s"), _TOKEN_LIFETIME),
+    "--gpu-hours": _Range(_MINUTE, 0, 1_000_000 * _HOUR),
     "store_bytes": _Range(_MIB, _MIB),
     "transfer_bytes_per_s": _Range(_KIB, 10 * _KIB),
 }

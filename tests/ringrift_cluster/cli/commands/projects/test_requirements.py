@@ -130,8 +130,8 @@ def test_the_warning_about_an_unmet_requirement_has_both_amounts(cli, voter, pro
 
 def test_an_item_that_reserves_gpu_memory_without_a_gpu_gets_a_warning(cli, url, project):
     adopt(cli, project)
-    for needs, is_warned in (("vram_bytes=1G", True), ("vram_bytes=1G,gpus=1", False)):
-        words = ["work", "add", "initial", "g", "--needs", needs]
+    for needs, is_warned in (("vram_bytes=1GiB", True), ("vram_bytes=1GiB,gpus=1", False)):
+        words = ["work", "add", "initial", "g", "--needs", needs, "--json"]
         assert ("vram_bytes" in runner.invoke(app, words, env={"RINGRIFT_API": url}).output) is is_warned
 
 
@@ -184,7 +184,7 @@ def test_changing_one_requirement_keeps_the_others(cli, voter, project):
 @pytest.mark.parametrize("source", [("--config", "g"), ("--template", "project-training")])
 def test_an_item_with_its_own_needs_is_told_which_requirements_it_loses(cli, url, project, source):
     adopt(cli, project)
-    words = ["work", "add", "training", *source, "--needs", "ram_bytes=1G"]
+    words = ["work", "add", "training", *source, "--needs", "ram_bytes=1GiB"]
     warnings = runner.invoke(app, words, env={"RINGRIFT_API": url}).stderr
     assert "gpus=1" in warnings
     assert "ram_bytes" not in warnings
