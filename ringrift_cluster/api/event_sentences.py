@@ -65,7 +65,9 @@ SENTENCES: Mapping[str, str] = {
     "CheckpointFallback": "{subject}[ ({config})] skips a checkpoint from which a job failed[ on {peer}]",
     "CheckpointNotSaved": "{subject}[ ({config})] could not save its checkpoint[: {error}]",
     "ModelTrained": "{subject}[ of {config}] is a new model",
-    "ModelPromoted": "{subject} is the new champion[ of {config}][, replacing {previous}][ after {games} games][: {reason}]",
+    "ModelPromoted": (
+        "{subject} is the new champion[ of {config}][, replacing {previous}][ after {games} games][: {reason}]"
+    ),
     "PromotionRolledBack": "{subject} is the champion[ of {config}] again[, replacing {previous}][: {reason}]",
     "ModelKept": "{subject}[ of {config}] is protected from deletion[: {reason}]",
     "ModelReleased": "{subject}[ of {config}] is no longer protected from deletion[: {reason}]",
@@ -95,7 +97,7 @@ SENTENCES: Mapping[str, str] = {
     "NetworkGrown": "Config[ {config}] switched to the larger network of {subject}[ ({network})]",
     "PopulationStarted": "Population {subject}[ of {config}] started[ with {members} members]",
     "PopulationRoundEnded": "Population {subject} ended round[ {round}][; {strongest} is the strongest member]",
-    "ArtifactRegistered": "The[ {type}] file {subject} was stored[ on {peer}]",
+    "ArtifactRegistered": "The file {subject}[ ({type})] was stored[ on {peer}]",
     "ArtifactDoubted": "The copy of {subject}[ on {holder}] may be damaged or missing",
     "ArtifactForgotten": "The file {subject} was deleted[: {reason}]",
     "EventsLost": "Events[ {from} to {to}] are no longer retained",

@@ -14,7 +14,7 @@ FROM_EXTENSION = ("", "extension")
 #: For each `--help` heading, maps the top-level commands to (summary, module, attribute). There are at most 33.
 COMMANDS = {
     "Get started": {
-        "train": ("Train a board game or your own project, and show its progress.", "train.command", "train_game"),
+        "train": ("Train a board game or your own project, and show its progress.", "train.command", "app"),
         "demo": ("Run a complete demo cluster on this machine.", *FROM_EXTENSION),
         "serve": ("Run a node on this machine.", "serve", "start_node"),
         "init": ("Create a small example project that learns a game.", "init", "create_starter_project"),

@@ -198,14 +198,18 @@ class SchedulingPass:
     def _place_urgent_commands(self) -> None:
         """Give free resources to the commands that a person waits for, before training can take them."""
         group = self.state.index.group(COMMAND_WORK_TYPE, "")
-        for _, _, name in islice(group.queue if group is not None else (), MAX_PLACEMENTS):
+        if group is None:
+            return
+        for _, _, name in islice(group.queue, MAX_PLACEMENTS):
             item = self.state.work[name]
             if self.balance.get_urgency_ignoring_shares(item).critical_rank is not CriticalPathRank.VERDICT:
                 break
             # The scan of the queues must still find the item blocked, so that it gets a reservation.
             is_ready = item.command and self.is_runnable(item)
             allocation = self.find_best_allocation(item, unmet=set()) if is_ready else None
-            for job in self.place_or_reserve(item, allocation) if allocation is not None else ():
+            if allocation is None:
+                continue
+            for job in self.place_or_reserve(item, allocation):
                 self.balance.charge_job(job)
                 self._reservation_offers.set_planned_jobs(job.peer, self._offers.get_node_jobs(job.peer))
 

@@ -84,8 +84,8 @@ def _disable_failover_if_node_omitted(call: CliContext, node_id: str | None) -> 
 
 
 def _confirm_target_node(call: CliContext, client: Client, action: str) -> str | None:
-    """Ask the user to confirm the node at --api, and return its ID. Return None without prompting in scripts."""
-    if call.as_json or not sys.stdin.isatty():
+    """Ask the user to confirm the node at --api, and return its ID. Return None in scripts and for the only node."""
+    if call.as_json or not sys.stdin.isatty() or client.status().total_peers == 1:
         return None
     target = client.raft_state()
     click.confirm(

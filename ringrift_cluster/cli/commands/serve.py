@@ -13,8 +13,10 @@ from pydantic import SecretStr
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import RaftTimingPreset, Role, Settings
+from ringrift_cluster.config.unit_values import list_node_unit_values
 
 #: Flags of the `serve` options whose spelling is not derived from the setting name.
 FLAGS: dict[str, tuple[str, ...]] = {
@@ -52,6 +54,9 @@ def start_node(config: Path | None, **settings: Any) -> None:
         configuration = load_config_of_any_node(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
+    # The options that click converts have printed their warnings.
+    unconverted_flags = {name: value for name, value in settings.items() if isinstance(value, str)}
+    warn_about_unit_values(list_node_unit_values(unconverted_flags, configuration))
     raise Exit(run_node(configuration, get_extensions()))
 
 

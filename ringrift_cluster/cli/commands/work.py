@@ -272,6 +272,7 @@ def list_work_items(
     """
     query = WorkFilter(status=status, work_type=work_type, config=config, limit=limit, after=after)
     page = call.client.work_list(query)
+    labels = call.label_work(item.work for item in page.items)
     if call.as_json:
         page = msgspec.structs.replace(page, items=[fill_in_spec_defaults(item) for item in page.items])
     # A name includes the type, and a list of failed items needs the space for their errors.
@@ -280,7 +281,6 @@ def list_work_items(
         f"work=spec.work {type_mark}type=spec.work_type +config=spec.config status when:ago +priority=spec.priority "
         "+attempts +job reason"
     )
-    labels = call.label_work(item.work for item in page.items)
     cells: Cells = {
         "work": lambda row: labels[row.work],
         "when": lambda row: row.finished_at_ms or row.created_at_ms,

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from ringrift_cluster.cli.core.config_inference import list_root_configs
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client import ClientError
+from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.projects import ProjectView
 
 
@@ -22,6 +23,11 @@ def find_project(projects: Sequence[ProjectView], text: str) -> ProjectView | No
 
     directory = find_enclosing_project(normalize_project_path(Path(text)))
     return next((project for project in projects if is_same_directory(project.checkout, directory)), None)
+
+
+def list_project_configs(client: Client, project: ProjectView | None) -> list[str]:
+    """Return the configs of a project, without their branches."""
+    return [config for config in list_root_configs(client) if config in project.configs] if project else []
 
 
 def looks_like_path(text: str) -> bool:
@@ -44,8 +50,9 @@ def replace_project_with_config(call: CliContext, text: str) -> str:
     project = find_project(projects, text) if is_candidate else None
     if project is None or text in project.configs or text in call.client.elo().configs:
         return text
-    if len(project.configs) != 1:
-        advice = f"name one of its configs: {', '.join(project.configs)}" if project.configs else "it has no config"
+    configs = list_project_configs(call.client, project)
+    if len(configs) != 1:
+        advice = f"name one of its configs: {', '.join(configs)}" if configs else "it has no config"
         raise fail(f"{text} is a project, but this command expects a config; {advice}.", EXIT_USAGE)
-    print_text(f"ringrift-node: using {project.configs[0]}, the config of project {project.name}", err=True)
-    return project.configs[0]
+    print_text(f"ringrift-node: using {configs[0]}, the config of project {project.name}", err=True)
+    return configs[0]

@@ -19,8 +19,8 @@ from tests.support.waiting import wait_until
 SHOWN_HOME = "/home/me"
 #: Commands that change nothing. The reader repeats them until they print what the page shows.
 QUERY = re.compile(r"ringrift-node (status|elo|events|nodes$|[a-z ]+ (list|show)\b)")
-#: A node in the foreground, for which the reader opens another terminal.
-FOREGROUND_NODE = re.compile(r"ringrift-node serve [^&]*")
+#: A node or a training run in the foreground, for which the reader opens another terminal.
+FOREGROUND_NODE = re.compile(r"ringrift-node (serve|train) [^&]*")
 #: Process 1 of the namespaces. Hiding /run keeps `fleet` from installing units in the systemd of the real machine.
 INIT_SCRIPT = "mount -t tmpfs tmpfs /run && ip link set lo up && hostname laptop && echo ready && read"
 
@@ -106,7 +106,11 @@ class Reader(Terminal):
         log_file = self.home / f"terminal-{log_number}.log"
         log_file.touch()
         self.try_run(f"{{\n{command}\n}} > {log_file} 2>&1 &")
-        wait_until(lambda: "event=node_started" in log_file.read_text(), f"the start of `{command}`", TIMEOUT_S)
+        wait_until(
+            lambda: re.search("event=node_started|Dashboard", log_file.read_text()),
+            f"the start of `{command}`",
+            TIMEOUT_S,
+        )
 
     def _install_from_index(self, command: str) -> None:
         """Run pip with the network and the package index of the user who runs the tests."""

@@ -97,12 +97,14 @@ def test_the_fleet_tutorial(reader: Reader, tmp_path: Path) -> None:
     reader.follow(read_tutorial("fleet"))
 
 
-def test_the_readme_leads_to_a_first_promotion(reader: Reader) -> None:
-    reader.follow(read_readme("Install", "Train a first model"))
-    query = "ringrift-node events --kinds promoted"
-    wait_until(lambda: "previous=g0" in reader.run(query), "a promotion", TIMEOUT_S, interval_s=3)
+def test_the_readme_leads_to_a_first_promotion_of_a_game_and_a_project(reader: Reader) -> None:
+    reader.follow(read_readme("Train a first model"))
+    for config in ("othello", "connect-four"):
+        query = f"ringrift-node events --kinds promoted --config {config}"
+        wait_until(lambda query=query: "previous=g0" in reader.run(query), "a promotion", TIMEOUT_S, interval_s=3)
 
 
 def test_the_readme_starts_a_cluster(reader: Reader) -> None:
-    reader.follow(read_readme("Install", "Start a cluster"))
+    reader.follow("```sh\npython3 -m venv ~/venv\n. ~/venv/bin/activate\npip install .\n```")
+    reader.follow(read_readme("Start a cluster"))
     assert "hello-1" in (reader.home / "state.json").read_text()

@@ -279,7 +279,7 @@ def test_a_list_that_a_wrong_word_leaves_empty_names_the_right_ones(cli: Any, ur
 
 def test_the_loop_of_a_cluster_without_configs_says_how_to_get_some(cli: Any) -> None:
     for words, code in ((("pipeline",), 0), (("pipeline", "hex8_2p"), 5), (("schedule",), 0)):
-        assert "ringrift-node projects add" in cli(*words, code=code)
+        assert "ringrift-node train" in cli(*words, code=code)
 
 
 def test_all_commands_are_called_by_some_test() -> None:
@@ -299,6 +299,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
         ("init",),  # test_init.py
+        ("train",),  # test_train.py
         ("games", "create"),  # test_create_config.py
         ("losses",),  # test_losses.py
         ("join-command",),  # tests/system/cluster/test_join_command.py

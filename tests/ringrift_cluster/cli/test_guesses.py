@@ -162,7 +162,7 @@ def test_a_guess_never_reaches_a_destructive_command_that_it_does_not_name() -> 
 @pytest.mark.parametrize(
     ("typed", "recommended"),
     [
-        ("train othello", "projects add"),
+        ("create othello", "train GAME"),
         ("stop", "nodes shutdown"),
         ("kill a", "jobs cancel"),
         ("rm othello", "configs delete"),

@@ -130,7 +130,7 @@ def test_long_lines_break_between_words_on_a_terminal_and_nowhere_in_a_pipe(url:
 
 def test_an_event_has_the_first_digits_of_a_file_on_a_terminal_and_all_in_a_pipe(url: str) -> None:
     words = "events", "--kinds", "ArtifactRegistered"
-    assert re.search(r"ArtifactRegistered a{12}\b", " ".join(on_terminal(url, *words)))
+    assert re.search(r"\ba{12}\b", " ".join(on_terminal(url, *words)))
     assert re.search(r"ArtifactRegistered a{64}\b", ringrift(url, *words).stdout.decode())
 
 

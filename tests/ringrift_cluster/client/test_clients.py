@@ -77,7 +77,7 @@ def test_a_request_may_be_made_while_a_stream_is_read(url: str) -> None:
 def test_a_filtered_stream_reports_only_the_events_that_it_really_missed(
     voter: FakeVoter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringrift_cluster.client.operations.cluster.PAUSE_S", 0.0)
+    monkeypatch.setattr("ringrift_cluster.client.operations._event_stream.PAUSE_S", 0.0)
     services = build_services(voter, {})
     # Every stream ends after its first page, so the client reconnects for each further event.
     services.limits = ApiLimits(stream_s=0.0)

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from ringrift_cluster.node.log_format import LogfmtFormatter, TerminalFormatter, configure_logging
+from ringrift_cluster.node.log_format import LogfmtFormatter, TerminalFilter, TerminalFormatter, configure_logging
 
 ROOT = Path(__file__).resolve().parents[3]
 ROOMS = ("ringrift_cluster", "executors", "statemachine")
@@ -180,3 +180,19 @@ def test_a_call_of_another_form_is_found(call: str) -> None:
     assert isinstance(statement, ast.Expr)
     assert isinstance(statement.value, ast.Call)
     assert complaint(statement.value) is not None
+
+
+def test_a_terminal_shows_warnings_announcements_and_each_new_reason_to_wait() -> None:
+    terminal_filter = TerminalFilter()
+    cases = [
+        (logging.INFO, "event=pass did=%s", "start=a", False),
+        (logging.WARNING, "event=pass did=%s", "start=a", True),
+        (logging.INFO, "event=announcement text=%s", "g1 {is} promoted", True),
+        (logging.INFO, "event=join_waits error=%s", "refused", True),
+        (logging.INFO, "event=join_waits error=%s", "refused", False),
+        (logging.INFO, "event=join_waits reason=%s", "no leader", True),
+    ]
+    for level, template, value, is_shown in cases:
+        record = logging.LogRecord("x", level, "", 1, template, (value,), None)
+        assert terminal_filter.filter(record) is is_shown
+        assert value in TerminalFormatter().format(record)

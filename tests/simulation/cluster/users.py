@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.commands.run import MAX_PRIORITY
 from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
 from statemachine import queries
 from statemachine.commands import Command
@@ -130,8 +131,9 @@ class Users:
 
     def _run_command(self) -> None:
         """Run a command, and sometimes stop its job, as a preemption would."""
-        name = f"run-{self._world.next_serial()}"
-        self._send(RunCommand(name, ("true",), HOUR_MS))
+        serial = self._world.next_serial()
+        name = f"run-{serial}"
+        self._send(RunCommand(name, ("true",), HOUR_MS, priority=MAX_PRIORITY if serial % 2 else 50))
         if self._rng.random() < 0.3:
             self._world.schedule(3, partial(self._stop_job_of_item, name))
 

@@ -11,7 +11,7 @@ from ringrift_cluster.cli.commands.projects.add import add_project
 from ringrift_cluster.cli.commands.projects.update import upload_project_code
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
-from ringrift_cluster.cli.core.project_arguments import find_project, looks_like_path
+from ringrift_cluster.cli.core.project_arguments import find_project, list_project_configs, looks_like_path
 from ringrift_cluster.node.extension import GameConfigCreator
 from ringrift_cluster.projects import manifest, setting_changes
 from ringrift_cluster.projects.manifest import BadProject
@@ -53,7 +53,7 @@ class TrainingTarget:
             return _register_or_update_project(call, directory)
         name = self.text if self.text in existing_configs else derive_config_name(self.text)
         project = next((project for project in call.client.projects().projects if project.name == self.text), None)
-        configs = [name] if name in existing_configs else project.configs if project else []
+        configs = [name] if name in existing_configs else list_project_configs(call.client, project)
         if not configs:
             create_config = self._plan_game_config()
             create_config(call, name)
@@ -88,9 +88,9 @@ def _register_or_update_project(call: CliContext, directory: Path) -> list[str]:
     """Register a new project, or upload the current code of a known one. Return its configs."""
     settings = {row.name: row for row in call.client.settings().settings if row.version}
     project = find_project(call.client.projects().projects, str(directory))
-    if project is not None and project.configs:
+    if known_configs := list_project_configs(call.client, project):
         upload_project_code(call, directory)
-        return project.configs
+        return known_configs
     try:
         is_in_place = setting_changes.is_registered_in_place(settings, directory)
         if is_in_place:

@@ -56,7 +56,7 @@ class TrainingView:
         for event in self._client.stream(stream_events(self._client.session, query, sentences=True)):
             self._last_seq = event.seq
             config = event.detail.get("config", "")
-            is_about_other_work = "type" in event.detail and not config
+            is_about_other_work = bool(event.detail.get("type")) and not config
             if event.kind in ANNOUNCED_KINDS and config in ("", *self._configs) and not is_about_other_work:
                 sentence = event.detail.get(SENTENCE_FIELD) or format_event_line(event, event.at_ms)
                 print_timed_line(sentence, EVENT_STYLES.get(event.kind, Style.PLAIN))

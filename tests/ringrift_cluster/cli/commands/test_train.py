@@ -1,0 +1,103 @@
+"""`train` never replaces a cluster that is unreachable, and stops only the training that it has started."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.train import cluster, session
+from ringrift_cluster.cli.commands.train.targets import derive_config_name
+from ringrift_cluster.cli.commands.train.view import TrainingView
+from ringrift_cluster.cli.core import context
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE
+from ringrift_cluster.client import Unreachable
+from ringrift_cluster.config.members import store_node_id
+from ringrift_cluster.protocol.problems import ProblemDocument
+from statemachine.commands.work import AddWork, PlaceWork
+from tests.ringrift_cluster.cli.calls import runner
+from tests.ringrift_cluster.cli.test_readable_names import queue_training
+from tests.support.fake_voters import FakeVoter
+from tests.support.node_processes import free_ports
+
+
+@pytest.fixture
+def data_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the data directory of a machine on which no node runs. Starting a node fails the test."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("RINGRIFT_DATA_DIR", str(tmp_path / "data"))
+    monkeypatch.setattr(cluster, "_is_listening", lambda node: False)
+    monkeypatch.setattr(cluster, "LocalNode", lambda plan: pytest.fail("a node was started"))
+    monkeypatch.setattr(context, "CONTACT_S", 0.0)
+    return tmp_path / "data"
+
+
+@pytest.mark.parametrize("source", ["flag", "variable", "saved", "voters", "file", "directory"])
+def test_an_unreachable_cluster_is_not_replaced(data_dir: Path, tmp_path: Path, source: str) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    (tmp_path / "api").write_text(address)
+    (tmp_path / "node.toml").write_text(f'cluster = "{address}"')
+    variables = {
+        "variable": {"RINGRIFT_API": address},
+        "saved": {"RINGRIFT_HOME": str(tmp_path)},
+        "voters": {"RINGRIFT_P2P_VOTERS": address},
+        "file": {"RINGRIFT_CONFIG": str(tmp_path / "node.toml")},
+    }
+    if source == "directory":
+        data_dir.mkdir()
+        store_node_id(data_dir, "gpu-1")
+    result = runner.invoke(
+        app, ["train", "othello", *["--api", address] * (source == "flag")], env=variables.get(source)
+    )
+    assert result.exit_code == EXIT_UNAVAILABLE, result.output
+
+
+@pytest.mark.parametrize("variable", ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_TLS_CA", "RINGRIFT_HOME"])
+def test_credentials_name_a_cluster_too(data_dir: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    clusters = []
+    monkeypatch.setattr(session, "_train_on_cluster", lambda call, target, node: clusters.append((call.api, node)))
+    assert runner.invoke(app, ["train", "othello"], env={variable: "missing"}).exit_code == 0
+    assert clusters == [(context.DEFAULT_API, None)]
+
+
+@pytest.mark.parametrize("words", [["./missing"], ["no_such_game"], [""], [".", "--gpu"], ["othello", "--json"]])
+def test_bad_input_starts_and_stores_nothing(data_dir: Path, words: list[str]) -> None:
+    assert runner.invoke(app, ["train", *words]).exit_code == EXIT_USAGE
+    assert not data_dir.exists()
+
+
+def test_different_games_get_different_configs() -> None:
+    games = ["go", "go(komi=7)", "go(komi=-7)", "go(komi=7.5)", "go(board_size=7)", "go(board_size=7,komi=5)"]
+    assert len(set(map(derive_config_name, games))) == len(games)
+    assert derive_config_name("Othello()") == "othello"
+
+
+@pytest.mark.parametrize("was_paused", [False, True])
+def test_ctrl_c_stops_only_the_training_that_the_command_has_started(
+    voter: FakeVoter, cli: Any, monkeypatch: pytest.MonkeyPatch, was_paused: bool
+) -> None:
+    training = queue_training(voter, "hex")
+    voter.commit_commands(AddWork("mine", "export", "hex", template="run"), PlaceWork("mine", "gpu-1", 1))
+    if was_paused:
+        cli("pause", "hex")
+    refresh, pauses_while_training = TrainingView.refresh, []
+
+    def is_paused() -> bool:
+        return "paused" in cli("configs", "list")
+
+    def refresh_after_outage_and_interrupt(view: TrainingView, show_lines: Any) -> None:
+        pauses_while_training.append(any(row.state == "paused" for row in view.fetch_rows()))
+        if len(pauses_while_training) == 1:
+            raise Unreachable(ProblemDocument("unreachable", "an outage"))
+        refresh(view, show_lines)
+        signal.raise_signal(signal.SIGINT)
+
+    monkeypatch.setattr(session, "REFRESH_INTERVAL_S", 0.0)
+    monkeypatch.setattr(TrainingView, "refresh", refresh_after_outage_and_interrupt)
+    cli("train", "hex")
+    jobs = voter.machine.state.jobs
+    assert (pauses_while_training, is_paused()) == ([False, False], was_paused)
+    assert (jobs[f"{training}.1"].desired, jobs["mine.1"].desired) == ("stop" if was_paused else "run", "run")
