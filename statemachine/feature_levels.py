@@ -307,3 +307,5 @@ KILLED_SHIMS = 6
 LEARNER_TUNING = 6
 #: Games that are imported for the built-in trainer wait in a queue until a training job has read them.
 IMPORT_QUEUES = 6
+#: Each config keeps the game lengths, draws and seat scores that its self-play jobs report.
+GAME_STATISTICS = 6

@@ -24,6 +24,7 @@ from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
+from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding
@@ -86,6 +87,7 @@ class State:
         self.prices = cast(dict[str, PriceHistory], self.tables["prices"])
         self.champion_periods = cast(dict[str, ChampionPeriod], self.tables["champion_periods"])
         self.pinned_templates = cast(dict[str, PinnedTemplate], self.tables["pinned_templates"])
+        self.game_statistics = cast(dict[str, GameStatistics], self.tables["game_statistics"])
         self.config_controls = cast(dict[str, ConfigControl], self.tables["config_controls"])
         #: The paused configs and their running branches. `config` and `configs` return them with `enabled` false.
         self.paused_configs: set[str] = set()

@@ -24,6 +24,7 @@ from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
+from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding
@@ -141,6 +142,7 @@ class Txn:
         )
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.update_indexes = self._apply_setting
+        self.game_statistics: TransactionTable[GameStatistics] = TransactionTable(self, "game_statistics", "config")
         self.config_controls: TransactionTable[ConfigControl] = TransactionTable(self, "config_controls", "config")
         self.config_controls.update_indexes = self._refresh_config
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")

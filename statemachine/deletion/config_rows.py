@@ -110,6 +110,7 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
         txn.training_lines,
         txn.timings,
         txn.sizes,
+        txn.game_statistics,
         txn.totals,
         txn.paces,
         txn.speeds,

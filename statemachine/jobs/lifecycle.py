@@ -11,7 +11,7 @@ report with a stale fence is refused, so results from a lost node are never coun
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import speeds, spending, usage
+from statemachine.accounting import game_statistics, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
@@ -243,6 +243,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     results.add_job_result_to_totals(txn, work, cmd)
     artifact_registry.mark_imports_as_trained(txn, work)
     timings.record_job_timing(txn, work, finished_job)
+    game_statistics.record_game_statistics(txn, work, finished_job)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)

@@ -33,6 +33,7 @@
     training_lines  config               TrainingLines       completed training jobs, changes of a champion
     timings     config                   PipelineTimings     completed jobs of the pipeline
     sizes       config                   ConfigSizes         the sizing controller
+    game_statistics  config              GameStatistics      completed self-play jobs of the pipeline
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -51,6 +52,7 @@ from statemachine.feature_levels import (
     CHAMPION_PERIODS,
     CONFIG_CONTROLS,
     EXPERIMENT_BRANCHES,
+    GAME_STATISTICS,
     INDEPENDENT_STAGES,
     MATCH_PLANS,
     MODEL_LINEAGE,
@@ -72,6 +74,7 @@ from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
+from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding, pair_key
@@ -126,6 +129,7 @@ TABLES: dict[str, type[Struct]] = {
     "training_lines": TrainingLines,
     "timings": PipelineTimings,
     "sizes": ConfigSizes,
+    "game_statistics": GameStatistics,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -146,6 +150,7 @@ TABLE_LEVELS: dict[str, int] = {
     "training_lines": TRAINING_LINES,
     "timings": INDEPENDENT_STAGES,
     "sizes": INDEPENDENT_STAGES,
+    "game_statistics": GAME_STATISTICS,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -182,4 +187,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "training_lines": attrgetter("config"),
     "timings": attrgetter("config"),
     "sizes": attrgetter("config"),
+    "game_statistics": attrgetter("config"),
 }

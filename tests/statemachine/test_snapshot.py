@@ -126,7 +126,8 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
         cluster.state.cluster, add_work("s", config="new"), build_pipeline_origin(Purpose.SELFPLAY)
     )
     cluster.apply_steps(define_game_config("new", pacing="independent"), ResizeConfig("new", Sizes(job_ms=9)))
-    cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"), complete_job("s"))
+    cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"))
+    cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}))
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

@@ -143,7 +143,9 @@ class Fleet:
         games = int(get_params_with_job_game_count(self.state.work[job.work], job)["games"])
         counts = {"games": games, "positions": 20 * games}
         output = Output("games.npz", digest_of(job.job), 100 * games, "games", counts)
-        return CompleteJob(job.job, job.fence, counts=counts, outputs=(output,))
+        draws, wins = games // 10, games // 2
+        outcomes = {"moves": 22 * games, "draws": draws, "wins_seat_1": wins, "wins_seat_2": games - draws - wins}
+        return CompleteJob(job.job, job.fence, counts=counts | outcomes, outputs=(output,))
 
     def _export(self, job: Job) -> CompleteJob:
         """Make a data set that is as large as the games that it reads."""

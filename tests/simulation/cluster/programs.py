@@ -132,7 +132,8 @@ class Programs:
     def _play_games(self, job: Job, share: float) -> CompleteJob:
         games = int(self._world.cluster.result(job).counts["games"] * share)
         counts = {"games": max(games, 1)}
-        return CompleteJob(job.job, job.fence, counts=counts, outputs=(_build_output(job, "games", counts),))
+        output = _build_output(job, "games", counts)
+        return CompleteJob(job.job, job.fence, counts=counts | {"moves": 20 * counts["games"]}, outputs=(output,))
 
     def _train(self, job: Job, work: Work) -> CompleteJob:
         model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)
