@@ -17,6 +17,7 @@ from executors.engines.names import BASELINES
 from executors.storage.durable_files import write_atomically
 from executors.workloads import devices, games, players, search_processes, shards
 from executors.workloads._options import add_program_options
+from executors.workloads._outcomes import OutcomeCounter, sum_outcome_reports
 from executors.workloads.contract import (
     EXIT_OK,
     Arguments,
@@ -92,12 +93,13 @@ def play(
     opening_plies: int,
     generator: np.random.Generator,
     stop: StopSignal,
+    outcomes: OutcomeCounter | None = None,
 ) -> Iterator[int]:
     """Play games 0 to count - 1, ``batch`` at a time, and yield the number of finished games after each ply.
 
     Each game starts with a uniformly chosen number of random plies, from 0 to ``opening_plies``, which are not
     recorded. A game that ends during these plies is restarted. When a game finishes, the next game takes its slot in
-    the batch. Returns early if ``stop`` is requested.
+    the batch. Finished games are also counted in ``outcomes``. Returns early if ``stop`` is requested.
     """
     size = min(batch, count)
     state = game.start(size)
@@ -123,7 +125,11 @@ def play(
         is_over = game.done(state)
         if is_over.any():
             free_slots = np.flatnonzero(is_over)
-            recorder.finish(game_ids[is_over], game.scores(state.take(is_over)))
+            final_state = state.take(is_over)
+            scores = game.scores(final_state)
+            recorder.finish(game_ids[is_over], scores)
+            if outcomes is not None:
+                outcomes.add_games(final_state, scores, plies[game_ids[is_over]])
             finished += len(free_slots)
             refilled_slots = free_slots[: max(0, count - queued)]
             game_ids[refilled_slots] = np.arange(queued, queued + len(refilled_slots))
@@ -194,7 +200,7 @@ def choose_process_count(args: argparse.Namespace, device: devices.Device) -> in
 def play_share(
     game: AnyGame, seating: Seating, args: argparse.Namespace, share: Share, out_dir: Path, stop: StopSignal
 ) -> Iterator[Message]:
-    """Play the games of one search process and write them to shards. Yield a report for each ply and each shard."""
+    """Play the games of one search process and write them to shards. Report each ply, shard and outcome."""
     numbers = share.list_game_numbers(args.games)
     recorder = Recorder(game, args.seed, len(numbers))
     finished = written = shard_count = 0
@@ -210,23 +216,30 @@ def play_share(
         return report
 
     openings = share.create_generator(args.seed, OPENINGS)
-    for finished in play(game, seating, recorder, len(numbers), args.batch, args.opening_plies, openings, stop):
+    outcomes = OutcomeCounter()
+    plies = play(game, seating, recorder, len(numbers), args.batch, args.opening_plies, openings, stop, outcomes)
+    for finished in plies:
         if finished - written >= args.shard_games:
             yield write_shard()
         yield Message(MessageKind.PROGRESS, finished)
     if finished > written:
         yield write_shard()
+    yield from outcomes.build_reports()
 
 
 def _collect_reports(
     job: Job, processes: int, reports: Iterator[tuple[int, Message]]
-) -> tuple[dict[str, int], list[dict[str, object]]]:
-    """Write the job's progress until all search processes have ended. Return the job's counts and its outputs."""
+) -> tuple[dict[str, int], list[dict[str, object]], list[Message]]:
+    """Write the job's progress until all search processes have ended. Return its counts, outputs and outcomes."""
     finished_games = [0] * processes
     shard_counts = [0] * processes
     counts = {"games": 0, "positions": 0}
     outputs: dict[str, dict[str, object]] = {}
+    outcome_reports = []
     for index, report in reports:
+        if report.kind == MessageKind.OUTCOME:
+            outcome_reports.append(report)
+            continue
         if report.kind == MessageKind.PROGRESS:
             finished_games[index] = report.games
             job.progress({"games": sum(finished_games), "positions": counts["positions"]})
@@ -240,7 +253,7 @@ def _collect_reports(
         shard_counts[index] += 1
         counts["games"] += report.games
         counts["positions"] += report.positions
-    return counts, [outputs[path] for path in sorted(outputs)]
+    return counts, [outputs[path] for path in sorted(outputs)], outcome_reports
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
@@ -267,7 +280,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         reports = search_processes.run_search_processes(game, network, arguments, shares, stop)
     try:
         with closing(reports):
-            counts, outputs = _collect_reports(job, processes, reports)
+            counts, outputs, outcome_reports = _collect_reports(job, processes, reports)
     except search_processes.SearchProcessError as error:
         print(error, file=sys.stderr)
         return error.exit_code
@@ -283,7 +296,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     write_atomically(job.out / "manifest.json", json.dumps(manifest, indent=1).encode())
     job.progress(counts, metrics, force=True)
     stopped = {"stopped": True} if counts["games"] < args.games else {}
-    job.finish({"counts": counts, "metrics": metrics, "outputs": outputs, **stopped})
+    result_counts = counts | sum_outcome_reports(outcome_reports, game.players)
+    job.finish({"counts": result_counts, "metrics": metrics, "outputs": outputs, **stopped})
     return EXIT_OK
 
 

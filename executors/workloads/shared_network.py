@@ -27,7 +27,7 @@ from executors.workloads.games.base import AnyGame, Array
 SLOTS = 2
 #: The size of a slot. A larger batch is sent as several requests. Only the pages that are used take memory.
 SLOT_BYTES = 16 << 20
-_MESSAGE_LAYOUT = struct.Struct("3q")
+_MESSAGE_LAYOUT = struct.Struct("5q")
 
 
 class MessageKind(IntEnum):
@@ -37,12 +37,16 @@ class MessageKind(IntEnum):
     PROGRESS = 1
     #: The process has written its next shard, with `games` games and `positions` positions.
     SHARD = 2
+    #: `games` games with `moves` moves in total were won by the seats whose bits are set in `winners`.
+    OUTCOME = 3
 
 
 class Message(NamedTuple):
     kind: int
     games: int = 0
     positions: int = 0
+    moves: int = 0
+    winners: int = 0
 
 
 class ChannelClosedError(Exception):

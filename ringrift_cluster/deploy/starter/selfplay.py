@@ -17,6 +17,7 @@ parser.add_argument("--out", type=Path, required=True)
 args = parser.parse_args()
 
 weights, rng = model.load_weights(args.model), random.Random(args.seed)
+total_moves, games_by_winner = 0, [0, 0, 0]
 with args.out.open("w") as file:
     for _ in range(args.games):
         moves: list[int] = []
@@ -24,4 +25,10 @@ with args.out.open("w") as file:
             # Random moves make the games differ, and show the model positions that it would avoid.
             explores = len(moves) < 4 or rng.random() < args.exploration
             moves.append(rng.choice(legal) if explores else model.choose_best_move(weights, moves))
-        file.write(json.dumps({"moves": moves, "winner": game.find_winner(moves)}) + "\n")
+        winner = game.find_winner(moves)
+        file.write(json.dumps({"moves": moves, "winner": winner}) + "\n")
+        total_moves += len(moves)
+        games_by_winner[winner] += 1
+
+draws, first_wins, second_wins = games_by_winner
+print(f"{total_moves} moves, {draws} drawn, wins by seat {first_wins}:{second_wins}")

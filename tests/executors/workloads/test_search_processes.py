@@ -168,7 +168,10 @@ def read_games(job_dir: Path) -> dict[int, bytes]:
             assert number not in positions_by_game
             positions_by_game[number] = positions.observation[positions.game == number].tobytes()
     assert result["counts"]["games"] == len(positions_by_game)
-    assert programs.progress(job_dir)[-1]["counts"] == result["counts"]
+    assert programs.progress(job_dir)[-1]["counts"].items() <= result["counts"].items()
+    outcomes = [count for name, count in result["counts"].items() if name == "draws" or name.startswith("wins_seat_")]
+    assert sum(outcomes) == result["counts"]["games"]
+    assert result["counts"]["moves"] >= result["counts"]["positions"]
     return positions_by_game
 
 

@@ -54,7 +54,7 @@ def test_the_same_seed_gives_the_same_bytes_and_another_seed_other_games(tmp_pat
     assert programs.result(tmp_path / "a")["counts"]["games"] == 6
     lines = programs.progress(tmp_path / "a")
     assert lines[0]["counts"]["games"] == 0
-    assert lines[-1]["counts"] == programs.result(tmp_path / "a")["counts"]
+    assert lines[-1]["counts"].items() <= programs.result(tmp_path / "a")["counts"].items()
     assert lines[-1]["total"] == {"games": 6}
 
 
@@ -132,7 +132,7 @@ def test_sigterm_keeps_the_finished_games_and_says_so(tmp_path: Path, model: str
     assert found["stopped"] is True
     (part,) = load(games.load("connect4_2p"), tmp_path)
     counts = {"games": part.games, "positions": len(part)}
-    assert found["counts"] == counts
+    assert found["counts"].items() >= counts.items()
     assert found["outputs"] == [{"path": "games-00000.npz", "kind": "games", "counts": counts}]
     assert json.loads((tmp_path / "out" / "manifest.json").read_text())["counts"] == counts
 
