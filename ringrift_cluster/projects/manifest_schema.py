@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -82,6 +83,19 @@ def build_project_file_schema() -> Schema:
         "additionalProperties": stage_table(OTHER_STAGE_DESCRIPTION),
         "definitions": {"stage": stage},
     }
+
+
+def describe_config_field(path: str) -> str:
+    """Return the description of a config's field, such as `training.window_games`, or "" if the path has none."""
+    schema = _build_config_schema()
+    for name in path.split("."):
+        schema = schema.get("properties", {}).get(name, {})
+    return str(schema.get("description", ""))
+
+
+@cache
+def _build_config_schema() -> Schema:
+    return _build_struct_schema(GameConfig)
 
 
 def _build_struct_schema(kind: type[Struct]) -> Schema:

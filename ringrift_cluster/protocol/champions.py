@@ -50,6 +50,8 @@ class ChampionPeriodView(Struct, frozen=True, omit_defaults=True):
     elo: float | None = None
     #: The standard error of `elo`.
     stderr: float | None = None
+    #: The total number of games when the model was created, as in `GET /elo/history`. Only set together with `elo`.
+    games_seen: int | None = None
 
 
 class EloChange(Struct, frozen=True):

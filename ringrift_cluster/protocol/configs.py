@@ -86,6 +86,8 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     meaning: str = ""
     #: For a parameter of a built-in program, a description of the values that it accepts. Otherwise empty.
     allowed_values: str = ""
+    #: For a field that the cluster itself reads, its meaning. Otherwise empty.
+    field_meaning: str = ""
 
 
 class NetworkView(Struct, frozen=True):

@@ -57,6 +57,8 @@ class Generation(Struct, frozen=True):
     promoted_at_ms: int
     #: GPU-hours that the config had used at the model's promotion, measured as for experiment branches.
     gpu_hours: float = 0
+    #: The config's total number of games when the model was created, including imported and inherited games.
+    games_seen: int | None = None
 
 
 class EloHistory(Struct, frozen=True):

@@ -36,6 +36,15 @@ class PlayerTestKind(StrEnum):
     AB = "ab"
 
 
+class PlayerTestStarter(StrEnum):
+    """Who started a test."""
+
+    #: A person or a script, through a request.
+    USER = "user"
+    #: The cluster itself, as a routine check.
+    PIPELINE = "pipeline"
+
+
 class PlayerTestResult(StrEnum):
     """The result of a test, from the point of view of its first player."""
 
@@ -118,6 +127,9 @@ class PlayerTestFilter(Cursor, frozen=True, kw_only=True):
     ] = ""
     models: Annotated[
         str, Meta(max_length=129, description="Filter by the digest of a model that plays, or by two, comma-separated.")
+    ] = ""
+    started_by: Annotated[
+        str, Meta(max_length=16, description="Filter by who started the test: user, or pipeline for routine checks.")
     ] = ""
 
 

@@ -25,6 +25,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
+from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,
@@ -73,7 +74,10 @@ async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
 async def get_config(call: CurrentCall, name: str, query: Query[View]) -> ConfigView:
     """Get a config with its pause, its limits and the values that can be set."""
     extensions = call.services.extensions
-    return await read_state(call, lambda state: _build_view_with_parameters(state, name, extensions), query)
+    view = await read_state(call, lambda state: _build_view_with_parameters(state, name, extensions), query)
+    # The first description reads source files, which must not happen while the state is being read.
+    parameters = [replace(entry, field_meaning=describe_config_field(entry.path)) for entry in view.parameters]
+    return replace(view, parameters=parameters)
 
 
 def _build_view_with_parameters(state: State, name: str, extensions: ExtensionParts) -> ConfigView:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from fastapi import APIRouter
+from msgspec.structs import replace
 
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
@@ -12,6 +13,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.monitoring import champion_history
+from ringrift_cluster.monitoring.model_games import InheritedGames, read_inherited_games
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery, ConfigChampions
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
@@ -19,7 +21,10 @@ from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.evaluation.elo import get_config_match_results
 from statemachine.query_results import Ranking
+from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.figures import Spent
+from statemachine.state import State
+from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
@@ -49,9 +54,12 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
     every period as champion.
     """
 
+    def read_config(state: State, config: str) -> tuple[ConfigResults, InheritedGames]:
+        return get_config_match_results(state, config), read_inherited_games(state, config)
+
     generations: dict[str, list[Generation]] = {}
-    for results in await read_state_per_key(
-        call, lambda state: resolve_config_filter(state, query.config), get_config_match_results, query
+    for results, inherited_games in await read_state_per_key(
+        call, lambda state: resolve_config_filter(state, query.config), read_config, query
     ):
         fit = await call.services.ratings.get_or_fit_ratings(results)
         rankings = fit.champions if query.champions else fit.models
@@ -69,6 +77,7 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
                 created_at_ms=results.models[ranking.model].created_at_ms,
                 promoted_at_ms=results.models[ranking.model].promoted_at_ms,
                 gpu_hours=(results.models[ranking.model].spent or Spent()).machine_ms / HOUR_MS,
+                games_seen=inherited_games.count_games_seen(results.models[ranking.model]),
             )
             for ranking in _downsample_rankings(rankings, query.most)
         ]
@@ -81,17 +90,24 @@ async def get_champion_history(call: CurrentCall, query: Query[ChampionHistoryQu
 
     A promotion or a rollback adds a period and changes no earlier period. The ratings use all games to date.
     """
+
+    def read_config(state: State, config: str) -> tuple[ConfigResults, list[ChampionPeriod], InheritedGames]:
+        return *champion_history.read_results_and_periods(state, config), read_inherited_games(state, config)
+
     histories = await read_state_per_key(
-        call, lambda state: resolve_config_filter(state, query.config), champion_history.read_results_and_periods, query
+        call, lambda state: resolve_config_filter(state, query.config), read_config, query
     )
     day_start_ms = call.services.replica.status().clock_ms - DAY_MS
     configs = {}
-    for results, periods in histories:
+    for results, periods, inherited_games in histories:
         ratings = await champion_history.rate_champions(call.services.ratings, results, periods)
-        views = [
-            champion_history.build_period_view(periods, position, ratings.get(periods[position].model))
-            for position in champion_history.sample_period_positions(periods, query.limit)
-        ]
+        views = []
+        for position in champion_history.sample_period_positions(periods, query.limit):
+            digest = periods[position].model
+            view = champion_history.build_period_view(periods, position, ratings.get(digest))
+            if digest in ratings:
+                view = replace(view, games_seen=inherited_games.count_games_seen(results.models[digest]))
+            views.append(view)
         configs[results.config] = ConfigChampions(
             views, champion_history.compute_elo_change(periods, ratings, day_start_ms)
         )

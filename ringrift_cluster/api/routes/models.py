@@ -99,6 +99,10 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
         ),
         derivation,
     )
+    for other in map(state.models.__getitem__, names):
+        # A branch and its parent use the same generation numbers.
+        if other.config != model.config:
+            names[other.digest] = f"{other.config}/{names[other.digest]}"
     obstacle = reproductions.explain_why_not_reproducible(state, model)
     periods = list_periods_of_models(state, {model.config, state.index.root_config(model.config)}, {model.digest})
     currency, head = state.billing.currency, build_head_view(state, model.config)

@@ -31,9 +31,10 @@ from ringrift_cluster.protocol.player_tests import (
     PlayerTestList,
     PlayerTestQuery,
     PlayerTestResult,
+    PlayerTestStarter,
 )
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.origins import Purpose
+from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code
 from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
 from statemachine.generated_ids import shorten_random_id
@@ -68,10 +69,13 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
     """
     _validate_choice("kind", query.kind, PlayerTestKind)
     _validate_choice("result", query.result, PlayerTestResult)
+    _validate_choice("started_by", query.started_by, PlayerTestStarter)
     wanted_models = set(split_commas(query.models))
 
     def matches_query(test: TwoPlayerTest) -> bool:
         if wanted_models and not wanted_models <= _collect_model_digests(test):
+            return False
+        if query.started_by and query.started_by != _classify_starter(test):
             return False
         kind, result = _classify_test(test)
         return query.config in ("", test.spec.config) and query.kind in ("", kind) and query.result in ("", result)
@@ -134,6 +138,11 @@ def _classify_test(test: TwoPlayerTest) -> tuple[PlayerTestKind, PlayerTestResul
     if isinstance(test, Gauntlet):
         return player_tests.classify_gauntlet_kind(test), player_tests.classify_gauntlet_result(test)
     return PlayerTestKind.AB, player_tests.classify_ab_test_result(test.status, test.winner, test.spec.players[0])
+
+
+def _classify_starter(test: TwoPlayerTest) -> PlayerTestStarter:
+    is_routine = get_test_origin(test).creator is Creator.PIPELINE
+    return PlayerTestStarter.PIPELINE if is_routine else PlayerTestStarter.USER
 
 
 def _name_tests(tests: dict[str, TwoPlayerTest]) -> dict[str, str]:
