@@ -271,6 +271,11 @@ def _compare_runs_with_controls(
         comparison = _compare_single_runs(family, pool, experiments[0], *players)
         if comparison is None:
             return None
+        latest_champions = {run.champions[-1][1] for run in all_runs}
+        if players[0] == players[1] and latest_champions != {players[0]}:
+            name = _format_champion_name(family, players[0])
+            sentence = f"At equal usage, both runs still had the champion {name}; later champions are not compared."
+            comparison = replace(comparison, sentence=sentence)
         return ExperimentComparison(basis, usage_text, comparison, players)
 
     experiment_scores = _compute_late_mean_elo_per_run(family, pool, experiment_runs, common_usage)

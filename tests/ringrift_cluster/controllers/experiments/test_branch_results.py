@@ -118,6 +118,14 @@ def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:
     assert "slow" in after
 
 
+def test_a_shared_champion_that_one_run_has_replaced_is_not_described_as_current() -> None:
+    (current,), _ = read(family([branch("slow")], "", "", "slow:30"))
+    (earlier,), _ = read(family([branch("slow")], ":45:later", "later-first:90-10", "slow:30"))
+    assert earlier.players == current.players
+    assert earlier.comparison.sentence != current.comparison.sentence
+    assert "g0" in earlier.comparison.sentence
+
+
 def test_an_inherited_champion_is_labelled_as_inherited() -> None:
     (reading,), _ = read(family([branch("slow")], ":14:theirs", "theirs-first:80-20", "slow:30"))
     assert (reading.players, reading.comparison.verdict) == ((digest_of("first"), digest_of("theirs")), "worse")
