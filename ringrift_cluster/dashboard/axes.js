@@ -79,6 +79,11 @@ export const STEP_AXIS = {
   end: "steps",
 };
 export const GAMES_AXIS = { ...STEP_AXIS, describe: (games) => `after ${number(games)} games`, end: "games" };
+export const GENERATION_AXIS = {
+  describe: (generation) => `generation ${number(generation)}`,
+  ticks: (from, to, maxTicks) => roundValues(from, to, 1.5 * maxTicks).filter(Number.isInteger).map((generation) => [generation, `g${generation}`]),
+  end: "",
+};
 export const machineHoursAxis = (unit) => ({
   describe: (hours) => `after ${Number(hours.toPrecision(3))} ${unit}`,
   ticks: (from, to, maxTicks) => toTicks(roundValues(from, to, maxTicks)),

@@ -106,10 +106,12 @@ function spreadLabels(preferredTops, spacing, bottom) {
   return tops;
 }
 
-/** Return the labelled points that have room for their label. Later points take precedence. */
-function spacedLabels(points, x) {
+/** Return the labelled points that have room for their label. Earlier lines and later points take precedence. */
+function spacedLabels(lines, x) {
   const labelled = [];
-  for (const point of points.toReversed()) if (point.label && (!labelled.length || x(labelled.at(-1).x) - x(point.x) > 44)) labelled.push(point);
+  for (const point of lines.flatMap((line) => line.points.toReversed())) {
+    if (point.label && labelled.every((other) => Math.abs(x(other.x) - x(point.x)) > 44)) labelled.push(point);
+  }
   return labelled;
 }
 
@@ -156,6 +158,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   const yTicks = allPoints.length ? valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, { log, format: formatTick === number ? null : formatTick }) : [];
   const left = Math.max(MIN_LEFT, ...yTicks.map(([, text]) => 12 + 7.5 * text.length));
   const x = scale(from, to, left, right);
+  const labelledPoints = new Set(spacedLabels(visibleLines, x));
   const legendLines = inlineLegend ? visibleLines.filter((line) => !line.pointsOnly) : [];
   const legendTops = inlineLegend ? spreadLabels(legendLines.map((line) => (line.points.length ? y(line.points.at(-1).y) : height - bottom)), 32, height - bottom - 8) : [];
 
@@ -201,7 +204,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
         svg("text", { x: left + 4, y: y(value) - 4 }, text),
       ]),
       svg("line", { class: "axis", x1: left, x2: right, y1: height - bottom, y2: height - bottom }),
-      xAxis.ticks(from, to, Math.max((right - left) / 90, 3)).filter(([value]) => x(value) < right - Math.max(56, 9 * xAxis.end.length)).map(([value, text]) =>
+      xAxis.ticks(from, to, Math.max((right - left) / 90, 3)).filter(([value]) => !xAxis.end || x(value) < right - Math.max(56, 9 * xAxis.end.length)).map(([value, text]) =>
         svg("text", { x: x(value), y: height - 6, "text-anchor": "middle" }, text)),
       svg("text", { x: right, y: height - 6, "text-anchor": "end" }, xAxis.end),
       !allPoints.length && svg("text", { class: "none", x: (left + right) / 2, y: height / 2, "text-anchor": "middle" }, empty),
@@ -218,7 +221,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
             svg("path", { class: "open-end", d: `M${x(point.x) - 4} ${y(bound(point, sign)) + 5 * sign}l4 ${-5 * sign}l4 ${5 * sign}` }))),
           !line.pointsOnly && svg("path", { class: "series", d: toPathData(lineVertices(points, (point) => point.y, x, y, stepped, until)) }),
           marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })),
-          spacedLabels(points, x).map((point) => svg("text", { class: "point-label", x: x(point.x) - 4, y: y(point.y) - 7, "text-anchor": x(point.x) > left + 24 ? "end" : null }, point.label)),
+          points.filter((point) => labelledPoints.has(point)).map((point) => svg("text", { class: "point-label", x: x(point.x) - 4, y: y(point.y) - 7, "text-anchor": x(point.x) > left + 24 ? "end" : null }, point.label)),
           points.filter((point) => point.ringed).map((point) => svg("circle", { class: "ring", cx: x(point.x), cy: y(point.y), r: 7 })));
       }),
       legendLines.map((line, n) => svg("a", { href: line.href, class: `c${(line.kind ?? n) % SHAPES.length}` },

@@ -1,20 +1,23 @@
-// The view of one config: its pipeline, Elo history, training losses, self-play rate and latest models.
+// The view of one config: its pipeline, Elo history, self-play statistics, training losses, latest models and parameters.
 
 import { h, table } from "./dom.js";
 import { withParams } from "./address.js";
+import { recordPath } from "./api.js";
 import { card, cardWidth } from "./cards.js";
 import { chart, historyPoints, legendList } from "./chart.js";
 import { championHistory, explainPeriodMarks } from "./champions.js";
 import { pauseButton, ratingSummary } from "./config_cards.js";
+import { parametersCard } from "./config_parameters.js";
 import { modelButton } from "./download.js";
 import { branchesAddress, branchesLink, isGame, machineHoursUnit, parentGame } from "./branch_groups.js";
 import { asValidationLine, lossCurves } from "./curves.js";
-import { championLine, eloChart, rangeButtons } from "./elo_chart.js";
+import { PROGRESS_AXES, axisButtons, championLine, championProgressLine, eloChart, rangeButtons, selectProgressRange } from "./elo_chart.js";
 import { withJobLinks } from "./job_names.js";
 import { isBaselineMetric, pairMetrics, readRuns } from "./losses.js";
 import { modelsAddress, statusBadge } from "./model_widgets.js";
 import { bottleneckNote, configBadge, stageList } from "./pipeline.js";
 import { hasScope, readCached, readListCached, store, toLocalTime } from "./polling.js";
+import { selfplayCard } from "./selfplay_charts.js";
 import { capitalize, capitalizeMessage, formatDuration, formatRating, formatTime, join, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
 import { definitionList, scrollable } from "./widgets.js";
 
@@ -65,9 +68,22 @@ function branchRelation(name) {
   return link && [" · ", link];
 }
 
-const modelPoint = (model) => ({
-  x: toLocalTime(model.created_at_ms), y: model.elo, error: 0, hollow: true, label: `g${model.generation}`, tooltip: `g${model.generation} ${formatRating(model)} (95 % CI), ${model.status}`,
+const modelPoint = (model, axis) => ({
+  x: axis ? model[axis.field] : toLocalTime(model.created_at_ms), y: model.elo, error: 0, hollow: true, label: `g${model.generation}`, tooltip: `g${model.generation} ${formatRating(model)} (95 % CI), ${model.status}`,
 });
+
+/** Chart the ratings of the champions and candidates against time, or against the axis that `axisName` selects. */
+function eloCard(history, models, axisName) {
+  const axis = PROGRESS_AXES.get(axisName);
+  const candidatePoints = models.filter((model) => !model.promoted_at_ms).map((model) => modelPoint(model, axis));
+  const lines = [axis ? championProgressLine(history, axis) : championLine(history)];
+  if (candidatePoints.length) lines.push({ name: "candidates", kind: 0, pointsOnly: true, points: candidatePoints });
+  const ringNote = lines[0].points.some((point) => point.ringed) && "A ring marks a champion that was rolled back.";
+  return card("elo",
+    h("header", { class: "view-header" }, ratingSummary(history) || h("h2", null, "Elo"), h("div", { class: "chart-controls" }, !axis && rangeButtons(), axisButtons(axis ? axisName : ""))),
+    eloChart(lines, { width: cardWidth(), height: innerWidth > 600 ? 280 : 220, unit: "", ...(axis && selectProgressRange(lines, axis)) }),
+    h("p", { class: "dim" }, "The band and ± show the 95 % confidence interval. ", candidatePoints.length > 0 && "Hollow markers are candidates that were not promoted. ", axis ? ringNote : explainPeriodMarks(history.steps)));
+}
 
 /** Chart the final losses that training jobs reported. A validation loss shares the chart of its training loss. */
 function finalLossChart(jobs, width) {
@@ -93,7 +109,7 @@ export const config = {
   sources: () => [],
   async load(name) {
     const encoded = encodeURIComponent(name);
-    const [ratings, champions, tests, trainingJobs, schedule, pipeline, overview, games, [runs]] = await Promise.all([
+    const [ratings, champions, tests, trainingJobs, schedule, pipeline, overview, games, statistics, settings, [runs]] = await Promise.all([
       readCached(`elo/history?config=${encoded}&most=${MAX_GENERATIONS}`, 30),
       readCached(`elo/champions?config=${encoded}&limit=${MAX_PERIODS}`, 30),
       readListCached("gauntlet/results", { config: name, limit: MAX_GENERATIONS }, "gauntlets", 30),
@@ -102,17 +118,17 @@ export const config = {
       readCached("pipeline/status", 30).catch(() => null),
       readCached(`overview?config=${encoded}&stages=true`, 4).catch(() => null),
       readCached(`metrics/history?series=${encodeURIComponent(`games_per_hour/${name}`)}&step=1800`, 60).catch(() => null),
+      readCached(`metrics/selfplay?config=${encoded}`, 10).catch(() => null),
+      readCached(recordPath("configs", name), 30).catch(() => null),
       readRuns([name], MAX_TRAINING_RUNS),
     ]);
-    return { rows: ratings.configs[name].filter((row) => row.games), champions: champions.configs[name], tests, trainings: trainingJobs, schedule, pipeline, row: overview?.configs[0], games, runs };
+    return { rows: ratings.configs[name].filter((row) => row.games), champions: champions.configs[name], tests, trainings: trainingJobs, schedule, pipeline, row: overview?.configs[0], games, spans: statistics?.configs[name] ?? [], settings, runs };
   },
-  draw(name, { rows, champions, tests, trainings: trainingJobs, schedule, pipeline, row, games, runs }) {
+  draw(name, { rows, champions, tests, trainings: trainingJobs, schedule, pipeline, row, games, spans, settings, runs }, params) {
     const history = championHistory(name, champions, store.status.clock_ms);
     const { champion } = history;
     const totals = store.status.totals[name];
     const isEvaluationOnly = store.status.evaluation_only_configs.includes(name);
-    const unpromoted = rows.filter((model) => !model.promoted_at_ms);
-    const lines = [championLine(history), ...(unpromoted.length ? [{ name: "candidates", kind: 0, pointsOnly: true, points: unpromoted.map(modelPoint) }] : [])];
     const configSchedule = schedule?.configs.find((entry) => entry.config === name);
     const { stages = [] } = pipeline?.configs.find((entry) => entry.config === name) ?? {};
     const perHour = historyPoints(Object.values(games?.series ?? {})[0] ?? [], games?.from, games?.step);
@@ -131,10 +147,8 @@ export const config = {
           h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && modelButton(champion.model, "Download champion"),
           hasScope("submit") && rows.length > 0 && h("a", { class: "button", href: `#cup/${encodeURIComponent(name)}` }, "Tournament …"), row && pauseButton(row))),
       row?.stages.length > 0 && card("pipeline", stageList(row), bottleneckNote(row)),
-      (!isEvaluationOnly || rows.length > 0) && card("elo",
-        h("header", { class: "view-header" }, ratingSummary(history) || h("h2", null, "Elo"), rangeButtons()),
-        eloChart(lines, { width: cardWidth(), height: innerWidth > 600 ? 280 : 220, unit: "" }),
-        h("p", { class: "dim" }, "The band and ± show the 95 % confidence interval. ", unpromoted.length > 0 && "Hollow markers are candidates that were not promoted. ", explainPeriodMarks(history.steps))),
+      (!isEvaluationOnly || rows.length > 0) && eloCard(history, rows, params.axis),
+      selfplayCard(spans),
       lossCurves(runs),
       h("div", { key: "trends", class: "two" },
         finalLossChart(trainingJobs.ended_jobs, halfWidth),
@@ -142,6 +156,7 @@ export const config = {
           chart([{ name: "", points: perHour }], { label: `Games per hour of ${name}`, from: perHour[0].x, to: Date.now(), width: halfWidth, height: 200, low: 0 })),
         details.length > 0 && card("scheduling", h("h2", null, "Stages and scheduling"), definitionList(details.map(([title, value]) => [title, withJobLinks(value)])))),
       rows.length > 0 && card("latest-models", generationsTable(name, rows, tests)),
+      settings && parametersCard(settings),
     ];
   },
 };

@@ -1,10 +1,12 @@
-// The chart of a config's champion ratings over time, and the buttons that select its time range.
+// The chart of a config's champion ratings, and the buttons that select its axis and its time range.
 
 import { h, svg } from "./dom.js";
+import { setParams } from "./address.js";
+import { GAMES_AXIS, GENERATION_AXIS } from "./axes.js";
 import { chart } from "./chart.js";
 import { describePeriod, describeRatedPeriod, isRollback } from "./champions.js";
 import { store, toLocalTime } from "./polling.js";
-import { margin95, signed } from "./text.js";
+import { formatRating, join, margin95, signed } from "./text.js";
 
 const DAY_MS = 86_400_000;
 const RANGES = [["1 day", DAY_MS], ["7 days", 7 * DAY_MS], ["All", Infinity]];
@@ -22,6 +24,31 @@ export const championLine = (history, kind = 0) => ({
   name: history.name, kind, stepped: true,
   points: history.steps.map((period) => ({ x: toLocalTime(period.started_at_ms), y: period.elo, error: margin95(period.stderr), ringed: isRollback(period), label: `g${period.generation}`, tooltip: describeRatedPeriod(period) })),
 });
+
+/** The alternatives to the time axis. `field` is the position of a model or of a champion's period on the axis. */
+export const PROGRESS_AXES = new Map([["games", { field: "games_seen", xAxis: GAMES_AXIS }], ["generations", { field: "generation", xAxis: GENERATION_AXIS }]]);
+
+export function axisButtons(selectedAxis) {
+  const button = (axis, title) => h("button", { name: axis || "time", "aria-pressed": String(axis === selectedAxis), onclick: () => setParams({ axis }) }, title);
+  return h("p", { class: "segments", role: "group", "aria-label": "Horizontal axis" }, button("", "Time"), button("games", "Games"), button("generations", "Generations"));
+}
+
+/** Build the line of the champions on one of `PROGRESS_AXES`. A restored champion has one point, at its creation. */
+export function championProgressLine({ name, steps }, { field }) {
+  const latestPeriods = [...new Map(steps.map((period) => [period.model, period])).values()];
+  const points = latestPeriods.map((period) => ({
+    x: period[field], y: period.elo, error: margin95(period.stderr), ringed: period.is_rolled_back, label: `g${period.generation}`,
+    tooltip: `${formatRating(period)} (95 % CI, ${join([`g${period.generation}`, period.is_rolled_back && "rolled back"])})`,
+  }));
+  return { name, kind: 0, points: points.sort((a, b) => a.x - b.x) };
+}
+
+/** Return the chart options for one of `PROGRESS_AXES`, which span all points. */
+export function selectProgressRange(lines, { xAxis }) {
+  const positions = lines.flatMap((line) => line.points.map((point) => point.x));
+  const from = positions.length ? Math.min(...positions) : 0;
+  return { xAxis, from, to: Math.max(from + 1, ...positions) };
+}
 
 /** Describe the recent change of a config's rating, such as "+86 since yesterday". */
 export function describeGain(history) {

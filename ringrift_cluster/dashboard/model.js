@@ -36,6 +36,13 @@ async function readAncestors(parent) {
   return ancestors;
 }
 
+/** Return a model's latest tests. Those that people started come first, because a champion plays every gating test. */
+async function readTests(digest) {
+  const pages = await Promise.all(["user", "pipeline"].map((starter) => readListCached("tests", { models: digest, started_by: starter, limit: MAX_TESTS }, "tests", 8)));
+  const tests = pages.flatMap((page) => page.tests);
+  return { tests: tests.slice(0, MAX_TESTS), hasMore: tests.length > MAX_TESTS || pages.some((page) => page.next) };
+}
+
 /** Render the training parameters, and list those that differ from the parent model's. */
 function trainingParameters({ params, template }, parent) {
   const names = Object.keys(params).sort();
@@ -118,7 +125,7 @@ export const model = {
     const { digest, config, parent } = details.model;
     const [[row], tests, games, file, parents, run] = await Promise.all([
       readModelRows([digest], config),
-      readListCached("tests", { models: digest, limit: MAX_TESTS }, "tests", 8),
+      readTests(digest),
       readCached(withParams("games", { config, limit: 100 }), 60).catch(() => ({ files: [] })),
       readCached(`${recordPath("artifacts", digest)}/info`, 60).catch(() => null),
       readAncestors(parent),
@@ -137,7 +144,7 @@ export const model = {
       h("div", { class: "card-pair" },
         h("section", { id: "matches", class: "card" }, h("h2", null, "Match results"), opponents.length ? matchResults(opponents, names) : h("p", { class: "empty" }, `${row.name} has not played yet.`)),
         h("section", { id: "origin", class: "card" }, h("h2", null, "Provenance"), provenance(details, parents, file))),
-      tests.tests.length > 0 && testsCard("Tests", tests.tests, tests.next && withParams("#tests", { models: model.digest })),
+      tests.tests.length > 0 && testsCard("Tests", tests.tests, tests.hasMore && withParams("#tests", { models: model.digest })),
       !row.imported && lossSection([{ ...run, name: row.name }]),
       gameFiles.length > 0 && gamesCard(model.config, gameFiles),
     ];

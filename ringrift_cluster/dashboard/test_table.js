@@ -51,7 +51,7 @@ const COLUMNS = [
   ["Started", "number started", (test) => ago(test.started_at_ms)],
 ];
 
-export const testTable = (tests) => scrollable("Table of tests", h("table", { class: "test-table" },
+export const testTable = (tests, label = "Table of tests") => scrollable(label, h("table", { class: "test-table" },
   h("thead", null, h("tr", null, COLUMNS.map(([title, className]) => h("th", { scope: "col", class: className }, title)))),
   h("tbody", null, tests.map((test) => h("tr", { key: test.test_id }, COLUMNS.map(([title, className, cell]) => h("td", { class: className, "data-title": title }, cell(test))))))));
 

@@ -51,7 +51,7 @@ PICTURES: dict[str, tuple[Screenshot, ...]] = {
     "branches": (Screenshot(f"branches/{BRANCHED_CONFIG}/{BRANCH}", ".runs"),),
     "models": (Screenshot(f"models/{MAIN_CONFIG}", "#model-list tbody tr"),),
     "model": (Screenshot("model/{champion}", "#origin", last="#origin", height=1250),),
-    "tests": (Screenshot(f"tests?config={MAIN_CONFIG}", "#test-list tbody tr", height=760),),
+    "tests": (Screenshot(f"tests?config={MAIN_CONFIG}", ".test-table tbody tr", height=760),),
     "test": (Screenshot("abtest/{ab_test}", "#llr .series", last="#llr"),),
     "games": (Screenshot(f"games/{MAIN_CONFIG}", "#gallery .board", last="#replay", height=760),),
     "boards": tuple(map(_board, ("hex7", "othello", "go7", "connect-four"))),

@@ -194,7 +194,7 @@ def test_jobs_are_paged_filtered_and_sorted(page: Page, url: str, fleet: Fleet) 
 def test_every_test_has_its_llr_bounds_and_pair_counts(page: Page, url: str) -> None:
     for kind, history in (("ab", "abtest/history?test_id"), ("gating", "gauntlet/history?gauntlet_id")):
         page.open(f"{url}/#tests?kind={kind}")
-        page.click("#test-list tbody tr:last-child a")
+        page.click(f"{'#test-list' if kind == 'ab' else '#routine-checks'} tbody tr:last-child a")
         page.wait_for("#llr .series")
         expected = httpx.get(f"{url}/{history}={page.run_script('return location.hash').partition('/')[2]}").json()
         assert page.count("#llr .guide") == 2
