@@ -17,6 +17,7 @@ from executors.game_records import importer
 from executors.workloads import games, recorder, shards
 from executors.workloads._drop_replay import restore_drop_game
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
+from executors.workloads.games.dropk import Drop as Drop  # Released programs import it from here.
 from executors.workloads.games.dropk import DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame

@@ -41,7 +41,6 @@ from ringrift_cluster.protocol.command_runs import NewCommand
 from ringrift_cluster.protocol.costs import CostQuery
 from ringrift_cluster.protocol.elo import RankingQuery
 from ringrift_cluster.protocol.fleet import MachineChange
-from ringrift_cluster.protocol.game_statistics import SelfplayStatisticsQuery
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletRun, Thoroughness
 from ringrift_cluster.protocol.jobs import JobFilter
 from ringrift_cluster.protocol.match_plans import PlanFilter
@@ -129,7 +128,6 @@ __all__ = [
     "SearchFilter",
     "SearchReport",
     "SearchStart",
-    "SelfplayStatisticsQuery",
     "Source",
     "SprtBounds",
     "SshTournamentQuery",

@@ -49,7 +49,7 @@ def _is_representative(txn: Txn, work: Work, job: Job) -> bool:
 
 def _read_span(counts: Mapping[str, int], end_games: int) -> GameSpan:
     """Convert the counts of a job to a span. Counts that are missing or contradict the games are left out."""
-    games = counts["games"]
+    games = counts.get("games", 0)
     cut_off_games = counts.get(CUT_OFF_GAMES, 0)
     draws = counts.get(DRAWS, 0)
     moves = counts.get(MOVES, 0)

@@ -131,6 +131,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     CONFIG_CONTROLS,
+    GAME_STATISTICS,
     INDEPENDENT_STAGES,
     INPUT_WAITS,
     LEARNER_TUNING,
@@ -392,7 +393,10 @@ def _result(state: State, kind: str, config: str, rng: random.Random, job: str, 
         )
     games = rng.randint(0, 20)
     shard = Output("games.npz", digest_of(tag), 10 * games, "games", {"games": games})
-    return CompleteJob(job, fence, {"games": games, "positions": 30 * games}, {"score": "0.5"}, (shard,))
+    counts = {"games": games, "positions": 30 * games}
+    if state.cluster.supports(GAME_STATISTICS):
+        counts |= {name: rng.randint(0, games) for name in ("draws", "wins_seat_1", "wins_seat_2")}
+    return CompleteJob(job, fence, counts, {"score": "0.5"}, (shard,))
 
 
 def _files(state: State, rng: random.Random) -> Iterator[Command]:
@@ -702,6 +706,8 @@ def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
     if head := find_head(state, config):
         training = AddWork(f"item{number}", "training", config, template="run", inputs=(Input("init", head.model),))
         yield add_item_origin(state.cluster, training, build_pipeline_origin(Purpose.TRAINING))
+    selfplay = AddWork(f"games{number}", "selfplay", config, template="run")
+    yield add_item_origin(state.cluster, selfplay, build_pipeline_origin(Purpose.SELFPLAY))
     requested = RowOrigin(rng.choice((Creator.ADMIN, Creator.USER)), Purpose.REQUEST)
     yield AttributedCommand(requested, AddWork(f"selfplay-{config}-{number}", "selfplay", config, ttl_ms=30_000))
     endings = (

@@ -11,7 +11,6 @@ from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
-from ringrift_cluster.protocol.game_statistics import SelfplayStatistics, SelfplayStatisticsQuery
 from ringrift_cluster.protocol.gauntlets import GauntletCancel, GauntletFilter, GauntletList, GauntletQuery, GauntletRun
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding, Voiding
 from ringrift_cluster.protocol.models import (
@@ -131,13 +130,6 @@ class ModelOperations(OperationGroup):
     def champion_history(self, query: ChampionHistoryQuery = ChampionHistoryQuery()) -> Flow[ChampionHistory]:
         """Return every period as champion for each config, including rollbacks."""
         return self.session.get("/elo/champions", ChampionHistory, query)
-
-    @filter_operation(SelfplayStatisticsQuery)
-    def selfplay_statistics(
-        self, query: SelfplayStatisticsQuery = SelfplayStatisticsQuery()
-    ) -> Flow[SelfplayStatistics]:
-        """Return the game length, the draws and the score of each seat over each config's self-play games."""
-        return self.session.get("/metrics/selfplay", SelfplayStatistics, query)
 
     @filter_operation(MatchFilter)
     def matches(self, query: MatchFilter = MatchFilter()) -> Flow[MatchList]:

@@ -19,8 +19,10 @@ from ringrift_cluster.client import Problem, Unreachable
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
 from statemachine.commands.matches import RecordMatch
+from statemachine.commands.peers import JoinPeer
 from statemachine.commands.searches import BeginGeneration
-from statemachine.types import MatchResult, Tally
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.types import MatchResult, PeerFacts, Tally
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -386,6 +388,11 @@ def test_command_without_a_node_argument_asks_for_confirmation(
     told: list[str] = []
     monkeypatch.setattr(server[0].process, "shutdown", lambda _: told.append(command))
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
+    cli(command)  # The cluster has no other node that could be meant.
+    assert told.pop() == command
+    server[0].replica.commit_commands(
+        JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
+    )
     asked = cli(command, text="n\n", code=1)
     assert mentions(asked, "a leader")
     assert not told

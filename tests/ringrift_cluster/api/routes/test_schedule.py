@@ -74,8 +74,7 @@ def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played(
 def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -> None:
     cluster = given()
     assert any(
-        "`ringrift-node settings seed" in str(line)
-        for line in _format_schedule(build_schedule_response(cluster.state), {})
+        "`ringrift-node train" in str(line) for line in _format_schedule(build_schedule_response(cluster.state), {})
     )
     cluster.apply_steps(define_template(), define_game_config())
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
