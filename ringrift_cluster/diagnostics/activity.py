@@ -22,7 +22,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.evaluation import sprt
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
-from statemachine.jobs.retries import BLAMELESS
+from statemachine.jobs.retries import NO_PROGRAM_ERROR
 from statemachine.origins import get_item_origin
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -134,7 +134,7 @@ def _describe_training_retry(state: State, key: str) -> Activity | None:
     item = find_unfinished_training_item(state, key)
     if item is None or item.status is not WorkStatus.PENDING or not item.attempts:
         return None
-    if not item.error_class or item.error_class in BLAMELESS:
+    if not item.error_class or item.error_class in NO_PROGRAM_ERROR:
         return None
     return Activity(ConfigState.FAILING, f"{item.spec.work_type} failed; retrying", summarize_item_error(state, item))
 

@@ -17,7 +17,7 @@ from ringrift_cluster.protocol.overview import ConfigState, StageOverview, Stage
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from statemachine import queries
-from statemachine.jobs.retries import BLAMELESS
+from statemachine.jobs.retries import NO_PROGRAM_ERROR
 from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.branches import BranchStatus
@@ -202,7 +202,7 @@ class _StageInspector:
 
 def _find_job_with_program_error(state: State, item: Work) -> Job | None:
     """Return an item's last finished job if its program has failed."""
-    if not item.error_class or item.error_class in BLAMELESS:
+    if not item.error_class or item.error_class in NO_PROGRAM_ERROR:
         return None
     is_finished = item.status in (WorkStatus.PENDING, WorkStatus.FAILED)
     job = state.jobs.get(f"{item.work}.{item.grants if is_finished else item.grants - 1}")

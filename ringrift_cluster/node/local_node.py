@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -33,6 +35,8 @@ _FLEET_SETTINGS = (
     *("join_token", "join_token_file", "ephemeral", "advertise", "advertise_port"),
     *("cluster_secret", "cluster_secret_file", "tls_cert", "tls_ca"),
 )
+#: A follower never has such an ID, because only a list of voters gives a node its address as its ID.
+_LOCAL_NODE_ID = re.compile(r"(127\.0\.0\.1|localhost):[0-9]+")
 #: A person watches a local node, and stops it to get the machine back.
 _LOCAL_DEFAULTS = {"stop_jobs": True, "progress_every_s": 2.0}
 
@@ -75,6 +79,11 @@ def find_local_voter(settings: Settings) -> Member:
     stored_voter = _read_only_voter(settings.data_dir, new_voter)
     if stored_voter is None:
         _refuse_other_cluster_of_commands(new_voter)
+    elif settings.port not in (None, stored_voter.port):
+        raise SettingsError(
+            f"The local cluster in {settings.data_dir} uses port {stored_voter.port}, not {settings.port}, and cannot"
+            " change its address. Free that port, or start another cluster with a new --data-dir."
+        )
     return stored_voter or new_voter
 
 
@@ -91,8 +100,9 @@ def _read_only_voter(data_dir: Path, new_voter: Member) -> Member | None:
             f"Cannot read the voters from the data directory {data_dir} ({error}); stop the node that uses it, or set"
             " --cluster."
         ) from error
-    if not voters and stored_id == new_voter.id == new_voter.address:
-        return new_voter  # The first start ended before it had stored the voters.
+    if not voters and stored_id is not None and _LOCAL_NODE_ID.fullmatch(stored_id):
+        # The first start ended before it had stored the voters, for example because its port was in use.
+        return replace(new_voter, id=stored_id)
     if [voter.node for voter in voters] != [stored_id]:
         raise OtherClusterError(
             f"the data directory {data_dir} belongs to node {stored_id} of a cluster with other voters"

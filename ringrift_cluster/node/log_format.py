@@ -8,7 +8,9 @@ from __future__ import annotations
 import json
 import logging
 import re
+import shutil
 import sys
+import textwrap
 import time
 import traceback
 
@@ -68,6 +70,11 @@ class TerminalFormatter(logging.Formatter):
             message += f" ({' '.join(f'{key}={value}' for key, value in values.items())})"
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
         lines = [f"{time.strftime('%H:%M:%S', time.localtime(record.created))}  {level}{message}"]
+        if record.levelno == logging.INFO and event in TERMINAL_SENTENCES:
+            columns = shutil.get_terminal_size().columns
+            lines = textwrap.wrap(
+                lines[0], columns, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
+            )
         if record.exc_info and record.exc_info[1] is not None:
             trace = "".join(traceback.format_exception(record.exc_info[1]))
             lines += [f"    {line if line.isprintable() else json.dumps(line)}" for line in trace.splitlines()]

@@ -176,9 +176,7 @@ def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
             listener.listen(BACKLOG)
         except (OSError, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or "invalid address"
-            fix = (
-                "stop the process that uses the port, or set a different --port or --bind (--port 0 picks a free port)"
-            )
+            fix = "stop the process that uses the port, or set a different --port or --bind"
             if address_wait.is_address_unavailable_error(error):
                 fix = "--bind must be an address or name of this machine (`ip address` lists them)"
             raise SetupError(f"cannot listen on {config.bind} port {config.port} ({reason}); {fix}") from error

@@ -20,6 +20,8 @@ from statemachine.work.shared_memory import SHARED_MEMORY, can_remaining_nodes_r
 
 #: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
 BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
+#: The error classes that say nothing about the program. A released job has not started it.
+NO_PROGRAM_ERROR = BLAMELESS | {"released"}
 #: Error class of a work item that failed on so many nodes that the item itself must be at fault.
 POISONED = "poisoned"
 #: A work item fails after this many jobs per allowed attempt, even if none of the jobs counted as an attempt.
@@ -50,7 +52,7 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
     """Requeue a live item whose attempt failed because of `job`, or fail it permanently. Return its new status."""
     work = txn.work.require(job.work)
     lacks_shared_memory = error_class == SHARED_MEMORY and txn.cluster.supports(SHARED_MEMORY_FAILURES)
-    blameless = error_class in BLAMELESS or error_class == "released" or lacks_shared_memory
+    blameless = error_class in NO_PROGRAM_ERROR or lacks_shared_memory
     is_free_kill = not blameless and _is_external_kill_within_allowance(txn, work)
     resume = checkpoint_fallback.Judgement()
     ended_job = txn.jobs.require(job.job)

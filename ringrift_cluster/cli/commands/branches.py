@@ -30,6 +30,7 @@ from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
 from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.protocol import unit_warnings
 from ringrift_cluster.protocol.base import ALL_ROWS
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -46,7 +47,7 @@ from ringrift_cluster.protocol.branches import (
     PopulationStarted,
     PopulationView,
 )
-from ringrift_cluster.protocol.unit_values import list_assigned_config_values
+from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
 from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
 
 app = Group(
@@ -232,6 +233,12 @@ def show_branch(
     call.emit(page, lambda value: [line for row in value.branches for line in _format_branch_details(row)])
 
 
+def _format_field_value(path: str, text: str) -> str:
+    """Add the unit to a duration or a size, which a branch's differences give in milliseconds or bytes."""
+    unit_value = parse_config_text(path, f"{text}ms" if path.endswith("_ms") and text.isdecimal() else text)
+    return unit_warnings.format_amount(unit_value.dimension, unit_value.amount) if unit_value else text
+
+
 def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
     yield f"{branch.parent}.{branch.name}: {_format_run_statuses(branch)}"
     differences = {change.field: change for run in branch.runs for change in run.differences}
@@ -241,7 +248,11 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
         promoted = any(run.status == "taken over" for run in branch.runs)
         names = ["field", branch.name, f"{branch.parent} before" if promoted else branch.parent]
         yield Table(
-            names, [(change.field, change.value, change.parent or "not set") for change in differences.values()]
+            names,
+            [
+                (path, _format_field_value(path, change.value), _format_field_value(path, change.parent) or "not set")
+                for path, change in differences.items()
+            ],
         )
     yield Table(
         ["run", "status", "GPU hours", "games", "champion", "reason"],

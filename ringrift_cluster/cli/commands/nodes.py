@@ -57,9 +57,10 @@ def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
 @app.command("show")
 def show_node(call: CliContext, node_id: Node) -> None:
     """Show one node, and why it does or does not receive jobs."""
+    view = call.client.peer(node_id)
     call.emit(
-        call.client.peer(node_id),
-        lambda view: _format_node_details(view, call.client.raft_state().clock_ms, call.label_work),
+        view,
+        lambda _: call.name_work_in(_format_node_details(view, call.client.raft_state().clock_ms, call.label_work)),
     )
 
 

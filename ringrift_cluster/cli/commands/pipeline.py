@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
@@ -51,9 +50,10 @@ def show_pipeline_status(
     # A node of an earlier release has only the stages.
     with suppress(NotFound):
         if config:
-            call.emit(ConfigDetails(selected.configs, call.client.config(config)), partial(_format_details, call))
+            details = ConfigDetails(selected.configs, call.client.config(config))
+            call.emit(details, lambda _: call.name_work_in(_format_details(call, details)))
             return
-    call.emit(selected, lambda value: _format_pipeline_table(value, call.client.status().branches))
+    call.emit(selected, lambda value: call.name_work_in(_format_pipeline_table(value, call.client.status().branches)))
 
 
 def _format_pipeline_table(value: PipelineStatus, branches: Branches) -> Iterable[Printable]:

@@ -17,6 +17,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
 from ringrift_cluster.cli.render.format import format_byte_size, get_first_line
 from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable
@@ -41,9 +42,9 @@ def explain_idle_node_or_waiting_item(
         if test_explanation := _fetch_test_explanation(call.client, name):
             call.emit(test_explanation, format_explanation)
             return
-        explanation = _fetch_work_item_explanation(call.client, name)
-        if explanation is None:
-            show_pipeline_status(call, name)
+        explanation = _explain_work_item_or_find_config(call, name)
+        if isinstance(explanation, str):
+            show_pipeline_status(call, explanation)
         else:
             call.emit(explanation, lambda value: call.name_work_in(_format_item_explanation(name, value)))
         return
@@ -66,15 +67,16 @@ def _fetch_test_explanation(client: Client, name: str) -> Why | None:
     return Why(test.result, "; ".join(filter(None, [format_test_headline(test), *notes, test.progress])))
 
 
-def _fetch_work_item_explanation(client: Client, name: str) -> Why | None:
-    """Explain the work item with this ID or prefix. Return None if `name` is a config, and exit if it is unknown."""
+def _explain_work_item_or_find_config(call: CliContext, name: str) -> Why | str:
+    """Explain the work item with this ID or prefix, or else return the config. Exit if `name` is unknown."""
+    client = call.client
     try:
         return client.why(name)
     except NotFound as error:
         if (work_id := expand_id_prefix(client, "item", name)) != name:
             return client.why(work_id)
-        if name in client.elo().configs:
-            return None
+        if (config := replace_project_with_config(call, name)) in client.elo().configs:
+            return config
         suggestions = suggest_similar_resource_names(client, name, "node", "item")
         raise fail(f"unknown node, work item or test {name!r}{suggestions}.", EXIT_NOT_FOUND) from error
 

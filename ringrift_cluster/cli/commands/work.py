@@ -300,7 +300,7 @@ def show_work_item(call: CliContext, work_id: Item) -> None:
     view = call.client.work(work_id)
     if call.as_json:
         view = msgspec.structs.replace(view, work=fill_in_spec_defaults(view.work))
-    call.emit(view, lambda value: format_work_item_details(value, call.client.raft_state().clock_ms))
+    call.emit(view, lambda value: format_work_item_details(value, call.client.raft_state().clock_ms, call.label_work))
 
 
 @app.command("cancel")

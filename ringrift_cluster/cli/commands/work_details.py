@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ringrift_cluster.cli.commands.downloads import format_work_item_outputs
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.render.format import format_time_ago, get_first_line, shorten_digest
-from ringrift_cluster.cli.render.job_details import build_jobs_table, format_error_output, format_headline
+from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_error_output, format_headline
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.protocol.work import WorkView
@@ -19,7 +19,9 @@ MAX_LISTED_INPUTS = 4
 _CREATORS = {Creator.PIPELINE: "the pipeline", Creator.ADMIN: "an administrator", Creator.USER: "a user"}
 
 
-def format_work_item_details(value: WorkView, clock_ms: int) -> Iterator[Printable]:
+def format_work_item_details(
+    value: WorkView, clock_ms: int, label_jobs: JobLabeler | None = None
+) -> Iterator[Printable]:
     """Yield the item's state, the cause and the next step, then its request, its results and its jobs."""
     item, spec = value.work, value.work.spec
     ended = f" {format_time_ago(item.finished_at_ms, clock_ms)}" if item.finished_at_ms else ""
@@ -65,7 +67,7 @@ def format_work_item_details(value: WorkView, clock_ms: int) -> Iterator[Printab
     # The fields already describe the only job of a failed item.
     if len(jobs) > (1 if has_failed else 0):
         yield ""
-        yield build_jobs_table(jobs, clock_ms)
+        yield build_jobs_table(jobs, clock_ms, label_jobs)
     failed_members = [member for member in value.members if member.gang and member.gang.failure]
     errors = {job.error: job.job for job in failed_members or value.jobs[:1] if job.error} or {item.reason: spec.work}
     for error, source in errors.items():

@@ -373,18 +373,14 @@ class CliContext:
 
         listed_ids = list(ids)
         names = work_names.fetch_work_names(self.client, listed_ids) if self.shows_names else {}
+        with_configs = with_configs and bool(names) and len(self.client.configs().configs) > 1
         return work_names.label_ids(names, listed_ids, with_configs=with_configs)
 
     def name_work_in(self, parts: Iterable[Printable]) -> Iterator[Printable]:
-        """Replace the generated IDs in lines of text with their names, if `shows_names`."""
-        from ringrift_cluster.cli.core.work_names import replace_ids_with_names
+        """Replace the generated IDs in the sentences of some output with their names, if `shows_names`."""
+        from ringrift_cluster.cli.core.work_names import name_work_in_part
 
-        for part in parts:
-            if self.shows_names and isinstance(part, str):
-                named_text = replace_ids_with_names(self.client, part)
-                yield part if named_text == part else named_text  # Only the original has its styles.
-            else:
-                yield part
+        return (name_work_in_part(self.client, part) if self.shows_names else part for part in parts)
 
     def emit_list(
         self,
@@ -496,7 +492,8 @@ def format_connection_error_hint(error: ClientError, api: str, ca: Path | None) 
         return f" (is {ca} this cluster's CA certificate?)" if ca else " (set RINGRIFT_TLS_CA to the cluster's ca.crt)"
     # A TLS server closes a connection that sends plain text.
     tls_hint = "" if ca or "cannot be reached" in str(error) else "; if it uses TLS, set RINGRIFT_TLS_CA to its ca.crt"
-    return f" (is a node running? --api {api}{tls_hint})"
+    start_hint = "; to start one, run `ringrift-node serve`" if api == DEFAULT_API and not tls_hint else ""
+    return f" (is a node running? --api {api}{tls_hint}{start_hint})"
 
 
 def exit_code_for_error(error: ClientError) -> int:

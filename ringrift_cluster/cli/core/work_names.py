@@ -5,10 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
+from typing import TypeVar
 
 from ringrift_cluster.cli.render.format import Abbreviated
+from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.work import WorkName, WorkNames, WorkNamesQuery
+
+T = TypeVar("T")
 
 #: The query of a request has a limited length.
 IDS_PER_REQUEST = 50
@@ -32,9 +37,8 @@ def format_full_name(name: WorkName) -> str:
 
 
 def label_ids(names: Mapping[str, WorkName], ids: Iterable[str], *, with_configs: bool) -> dict[str, str]:
-    """Return the table cell of each ID. With `with_configs`, the cells name their configs if there are several."""
-    needs_configs = with_configs and len({name.config for name in names.values()}) > 1
-    labels = {work_id: format_full_name(name) if needs_configs else name.name for work_id, name in names.items()}
+    """Return the table cell of each ID. With `with_configs`, a name includes its config."""
+    labels = {work_id: format_full_name(name) if with_configs else name.name for work_id, name in names.items()}
     return {work_id: Abbreviated(work_id, labels[work_id]) if work_id in labels else work_id for work_id in ids}
 
 
@@ -42,3 +46,19 @@ def replace_ids_with_names(client: Client, text: str) -> str:
     """Name the generated IDs in a message of the cluster, except within a command."""
     names = fetch_work_names(client, filter(None, _COMMAND_OR_ID.findall(text)))
     return _COMMAND_OR_ID.sub(lambda word: format_full_name(names[word[0]]) if word[0] in names else word[0], text)
+
+
+def name_work_in_part(client: Client, part: Printable) -> Printable:
+    """Name the generated IDs in a line, or in the sentences of fields or a table. An ID that stands alone remains."""
+
+    def name_work_in(value: T) -> T | str:
+        if not isinstance(value, str) or " " not in value:
+            return value
+        named_text = replace_ids_with_names(client, value)
+        return value if named_text == value else named_text  # Only the original has its styles.
+
+    if isinstance(part, Fields):
+        return Fields({label: name_work_in(value) for label, value in part.values.items()})
+    if isinstance(part, Table):
+        return replace(part, rows=[list(map(name_work_in, row)) for row in part.rows])
+    return name_work_in(part)

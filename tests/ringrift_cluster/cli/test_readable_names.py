@@ -102,6 +102,7 @@ def show_config(cli: Any, name: str) -> str:
 
 def test_a_project_stands_for_its_only_config(voter: FakeVoter, cli: Any, project: Path) -> None:
     assert show_config(cli, "engine") == show_config(cli, str(project)) == "chess"
+    assert "chess" in cli("why", "engine")
     add_config(voter, "chess960", "own")
     error = cli("pause", "engine", code=EXIT_USAGE)
     assert "chess, chess960" in error

@@ -11,6 +11,7 @@ from ringrift_cluster.diagnostics.stages import collect_live_items, describe_ret
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.overview import StageOverview, StageProgress, StageState
 from statemachine.commands.configs import PauseConfig
+from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.types import Needs
 from tests.support.fleet import Fleet
@@ -68,6 +69,14 @@ def test_a_stage_is_retrying_only_if_its_program_failed(
     assert ((found.state, found.detail, found.job) == (StageState.RETRYING, "no lr", job.job)) is is_retrying
     retry = describe_retry(fleet.state, CONFIG, fleet.state.configs()[CONFIG], collect_live_items(fleet.state))
     assert (retry and retry.detail) == ("no lr" if is_retrying else None)
+
+
+def test_a_job_that_a_stopping_node_releases_is_no_failure() -> None:
+    fleet = Fleet(slots=8)
+    job = run_until_job(fleet, f"selfplay-{CONFIG}-")
+    fleet.apply(ReleaseJob(job.job, job.fence, "the node is stopping"))
+    assert fleet.state.work[job.work].error_class == "released"
+    assert describe(fleet)["selfplay"].state is not StageState.RETRYING
 
 
 def test_a_retry_is_reported_until_it_gets_further_than_the_failed_job() -> None:

@@ -80,6 +80,8 @@ def test_the_data_directory_of_a_single_voter_provides_its_id_and_ports(tmp_path
     create_voter_files(tmp_path, LOCAL_VOTER)
     config = load(tmp_path)
     assert (config.node_id, config.port, config.raft_port, config.stop_jobs) == ("a", 9000, 9005, True)
+    with pytest.raises(SettingsError, match="9000"):
+        load(tmp_path, port=9100)
 
 
 @pytest.mark.parametrize("url", ["http://a.example:9000", "https://127.0.0.1:9000"])
@@ -108,7 +110,10 @@ def test_one_of_several_voters_is_no_local_node(tmp_path: Path, monkeypatch: pyt
 def test_without_a_log_only_an_interrupted_first_start_continues(tmp_path: Path, node_id: str, is_local: bool) -> None:
     store_node_id(tmp_path, node_id)
     if is_local:
-        assert load(tmp_path).node_id == node_id
+        assert [(config.node_id, config.port) for config in (load(tmp_path), load(tmp_path, port=9000))] == [
+            (node_id, 8770),
+            (node_id, 9000),
+        ]
         return
     for flags in ({}, {"node_id": node_id}):
         with pytest.raises(OtherClusterError):

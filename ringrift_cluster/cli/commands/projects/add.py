@@ -80,6 +80,10 @@ def register_project(
     result, keys = add_project(
         call, checkout, python, config, gpus, of_project, trial=trial, reset=reset, in_place=in_place, dry_run=dry_run
     )
+    print_next_steps(call, result, keys)
+
+
+def print_next_steps(call: CliContext, result: RegistrationResult, keys: tuple[str, ...]) -> None:
     if result.stages and not call.as_json:
         call.emit(result, lambda value: format_next_steps(value, keys[0], call.client.session.current_url))
 

@@ -108,6 +108,10 @@ def _run_trials_with_shared_cache(
                 capabilities = capability_trials.detect_capabilities(configs[keys[0]].gate.baselines)
                 stages += capabilities.failed
         caches_link.unlink()
+        if interrupted():
+            # The errors of the stopped programs say nothing about the project.
+            remove_tree(trial_dir)
+            raise KeyboardInterrupt
         yield TrialResultsForPlayerCount(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.commands.projects.add import ProjectOption, register_project
+from ringrift_cluster.cli.commands.projects.add import ProjectOption, add_project, print_next_steps
+from ringrift_cluster.cli.commands.projects.registration_output import RegistrationResult
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.command import get_extensions
@@ -51,6 +52,14 @@ def upload_project_code(
 
     Running jobs keep their code version, and running tests keep their conditions.
     """
+    if registration := update_project(call, checkout, of_project, trial=trial):
+        print_next_steps(call, *registration)
+
+
+def update_project(
+    call: CliContext, checkout: Path | None, of_project: str = "", *, trial: bool | None = None
+) -> tuple[RegistrationResult, tuple[str, ...]] | None:
+    """Upload a project's code and print the result. Return the registration if the stages were registered again."""
     given_path, checkout = checkout, normalize_project_path(checkout or Path())
     try:
         checkout = project.find_enclosing_project(checkout)
@@ -59,7 +68,7 @@ def upload_project_code(
             for extension in get_extensions():
                 if result := extension.update_project(client, current_settings, given_path, of_project, trial=trial):
                     call.emit(result, _format_update_result)
-                    return
+                    return None
             checkout = find_registered_spelling(current_settings, checkout)
             projects = setting_changes.read_distributed_projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
@@ -111,15 +120,20 @@ def upload_project_code(
                     stages = setting_changes.read_project_requirements(current_settings, name)
                     notes += describe_lost_requirements(local_project.checkout, stages)
                 call.emit(ProjectUpdateResult(name, packed.version, is_new, notes), _format_update_result)
-                return
+                return None
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     if changed and not call.as_json:
         print_text(f"{project.FILE} has changed, so its stages are being registered again", err=True)
-    register_project(
+    configs = setting_changes.list_project_game_configs(current_settings, name)
+    other_configs = [config for config in local_project.configs if f"config/{config}" not in current_settings]
+    if configs and other_configs and (checkout / project.FILE).is_file():
+        command = f"ringrift-node projects add {shlex.quote(str(checkout))}"
+        print_text(f"{project.FILE} also lists {', '.join(other_configs)}; to train it, run `{command}`", err=True)
+    return add_project(
         call,
         checkout,
-        config=setting_changes.list_project_game_configs(current_settings, name) or None,
+        config=configs or None,
         gpus=setting_changes.find_gpu_choice_of_project(current_settings, name),
         trial=trial is not False,
         of_project=name,

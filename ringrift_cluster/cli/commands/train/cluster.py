@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import socket
@@ -9,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,7 +28,7 @@ from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node.local_node import OtherClusterError, find_folder_of_saved_cluster, find_local_voter
 from statemachine.feature_levels import BASE_LEVEL
 
-LOG_FILE = "node.log"
+LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
 #: At this size, the log is renamed before the node starts, and replaces the previous such file.
 MAX_LOG_BYTES = 16 << 20
 CONNECT_TIMEOUT_S, POLL_INTERVAL_S = 2.0, 0.1
@@ -39,9 +40,13 @@ START_TIMEOUT_S, STOP_TIMEOUT_S = 120.0, 300.0
 class LocalNodePlan:
     """The local node that `train` must start."""
 
-    url: str
+    voter: Member
     data_dir: Path
     is_new: bool
+
+    @property
+    def url(self) -> str:
+        return self.voter.url
 
     @property
     def log_path(self) -> Path:
@@ -68,7 +73,7 @@ def find_cluster(call: CliContext) -> str | LocalNodePlan:
         ) from error
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
-    return node.url if _is_listening(node) else LocalNodePlan(node.url, settings.data_dir, is_new)
+    return node.url if _is_listening(node) else LocalNodePlan(node, settings.data_dir, is_new)
 
 
 def _is_cluster_configured(call: CliContext) -> bool:
@@ -94,28 +99,20 @@ class LocalNode:
 
     def __init__(self, plan: LocalNodePlan) -> None:
         self.plan = plan
-        try:
-            plan.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with suppress(FileNotFoundError):
-                if plan.log_path.stat().st_size > MAX_LOG_BYTES:
-                    plan.log_path.replace(f"{plan.log_path}.1")
-            with plan.log_path.open("ab") as log:
-                self._log_start = log.tell()
-                command = [sys.executable, "-P", "-m", "ringrift_cluster", "serve", "--stop-jobs"]
-                # In its own session, the node does not receive Ctrl-C before the training has been paused.
-                self._process = subprocess.Popen(
-                    [*command, "--exit-with-parent", str(os.getpid())],
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                )
-        except OSError as error:
-            reason = diagnose_error(plan.data_dir, error)
-            raise fail(
-                f"cannot start a node in {plan.data_dir}: {reason}; set RINGRIFT_DATA_DIR to another directory.",
-                EXIT_USAGE,
-            ) from error
+        with suppress(FileNotFoundError):
+            if plan.log_path.stat().st_size > MAX_LOG_BYTES:
+                plan.log_path.replace(f"{plan.log_path}.1")
+        with plan.log_path.open("ab") as log:
+            self._log_start = log.tell()
+            command = [sys.executable, "-P", "-m", "ringrift_cluster", "serve", "--stop-jobs"]
+            # In its own session, the node does not receive Ctrl-C before the training has been paused.
+            self._process = subprocess.Popen(
+                [*command, "--exit-with-parent", str(os.getpid())],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
 
     @property
     def is_running(self) -> bool:
@@ -131,9 +128,11 @@ class LocalNode:
                 line for line in log.read().decode(errors="replace").splitlines() if line.startswith("ringrift-node: ")
             ]
         cause = f"{errors[-1].removeprefix('ringrift-node: ').rstrip('.')}; " if errors else ""
-        raise fail(
-            f"the local node has exited with code {code}: {cause}its log is {self.plan.log_path}.", EXIT_UNAVAILABLE
-        )
+        ending = f"has exited with code {code}"
+        if code < 0:
+            ending = f"was killed by signal {-code}"
+            cause = "its jobs keep running for some minutes, and repeating this command takes them over; "
+        raise fail(f"the local node {ending}: {cause}its log is {self.plan.log_path}.", EXIT_UNAVAILABLE)
 
     def wait_until_ready(self) -> None:
         """Wait until the cluster has its feature level, and the node has reported its resources."""
@@ -163,10 +162,22 @@ class LocalNode:
 
 
 @contextmanager
-def run_local_node(plan: LocalNodePlan) -> Iterator[LocalNode]:
-    node = LocalNode(plan)
-    try:
-        node.wait_until_ready()
+def run_local_node(plan: LocalNodePlan) -> Iterator[LocalNode | None]:
+    """Run the local node, or yield None if another `train` has just started it."""
+    with ExitStack() as cleanups:
+        node = None
+        try:
+            plan.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with (plan.data_dir / START_LOCK_FILE).open("ab") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                if not _is_listening(plan.voter):
+                    node = LocalNode(plan)
+                    cleanups.callback(node.stop)
+                    node.wait_until_ready()
+        except OSError as error:
+            reason = diagnose_error(plan.data_dir, error)
+            raise fail(
+                f"cannot start a node in {plan.data_dir}: {reason}; set RINGRIFT_DATA_DIR to another directory.",
+                EXIT_USAGE,
+            ) from error
         yield node
-    finally:
-        node.stop()

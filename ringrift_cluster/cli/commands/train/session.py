@@ -4,25 +4,26 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 from ringrift_cluster.cli.commands.train.cluster import LocalNode, find_cluster, run_local_node
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget
-from ringrift_cluster.cli.commands.train.view import TrainingView, format_summary, print_timed_line
-from ringrift_cluster.cli.core.context import CliContext, exit_code_for_error, fail
-from ringrift_cluster.cli.core.interrupts import catch_termination_signals, treat_termination_as_interrupt
+from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_summary, print_timed_line
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext, exit_code_for_error, fail
+from ringrift_cluster.cli.core.interrupts import treat_termination_as_interrupt
+from ringrift_cluster.cli.render.configs import format_pause
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.styles import Style
 from ringrift_cluster.cli.render.table import Fields
-from ringrift_cluster.client import Client, ClientError, Conflict, NotFound, Refused, Unavailable, Unreachable
+from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import ALL_ROWS
 from statemachine.commands.jobs import StopJob
 from statemachine.origins import is_pipeline_item
 
-REFRESH_INTERVAL_S, SIGNAL_CHECKS_PER_REFRESH = 1.0, 10
+REFRESH_INTERVAL_S = 1.0
 PAUSE_REASON = "`train` was stopped"
 
 
@@ -38,40 +39,84 @@ def run_training_session(call: CliContext, training_target: TrainingTarget) -> N
 
 def _train_on_cluster(call: CliContext, target: TrainingTarget, node: LocalNode | None) -> None:
     client = call.client
+    _connect_to_cluster(call)
     last_seq = max((event.seq for event in client.events(last=1)), default=0)
-    is_paused = {view.config: bool(view.paused) for view in client.configs().configs}
-    configs = target.find_or_create_configs(call, set(is_paused))
-    started_configs = [config for config in configs if node is not None or is_paused.get(config, True)]
-    view = TrainingView(client, configs, last_seq)
+    # A config that was already training belongs to whoever started it. A new node has started all of its configs.
+    running_configs = [] if node else [view.config for view in client.configs().configs if not view.paused]
+    configs = target.find_configs(client)
     try:
-        with catch_termination_signals() as is_interrupted:
-            for config in filter(is_paused.get, configs):
-                client.config_resume(config, by="cli")
-            _print_greeting(call, node, started_configs)
-            _follow_training(view, node, is_interrupted)
+        with suppress(KeyboardInterrupt):
+            try:
+                target.create_or_update_configs(call)
+            finally:
+                # Ctrl-C can arrive after a new config has started to train.
+                configs = target.find_configs(client)
+            _resume_configs(client, configs)
+            _print_greeting(call, node, configs, is_watching=set(configs) <= set(running_configs))
+            _follow_training(TrainingView(client, configs, last_seq), node)
     finally:
+        started_configs = [config for config in configs if config not in running_configs]
         if node is None or node.is_running:
             _stop_training(client, started_configs, stops_jobs=node is None)
+    if not configs:
+        raise KeyboardInterrupt
     with suppress(ClientError), client.session.without_retries():
-        for row in view.fetch_rows():
+        for row in fetch_rows(client, configs):
             print_text(format_summary(row))
+        if node is not None and (other_configs := _list_other_training_configs(client, configs)):
+            print_text(f"The local node stops too, and with it the training of {', '.join(other_configs)}.")
     if started_configs:
         print_text(f"Training is paused. To continue, run `ringrift-node train {shlex.quote(target.text)}`.")
     for config in (config for config in configs if config not in started_configs):
         print_text(f"{config} was already training, and continues. To stop it, run `ringrift-node pause {config}`.")
 
 
-def _print_greeting(call: CliContext, node: LocalNode | None, started_configs: Sequence[str]) -> None:
-    fields = Fields({"Dashboard": call.client.session.current_url, "Data": node and str(node.plan.data_dir)})
-    effect = "stop the training" if started_configs else "stop watching"
-    call.emit(None, lambda _: ["", fields, f"Press Ctrl-C to {effect}.", ""])
+def _connect_to_cluster(call: CliContext) -> None:
+    """Learn the other voters, so that the command outlives the node that it contacts first."""
+    try:
+        voters = call.client.voters().voters
+    except (NotFound, Invalid) as error:
+        raise fail(
+            f"the server at {call.api} is not a node ({error}); stop it, or set RINGRIFT_PORT to a free port.",
+            EXIT_UNAVAILABLE,
+        ) from error
+    call.client.session.add_fallback_addresses(voter.address for voter in voters)
 
 
-def _follow_training(view: TrainingView, node: LocalNode | None, is_interrupted: Callable[[], bool]) -> None:
-    """Refresh the view until a signal arrives. An outage does not end the command, because training survives it."""
+def _resume_configs(client: Client, configs: Sequence[str]) -> None:
+    """Resume the paused configs, except those at a limit, which resuming would remove."""
+    for view in client.configs().configs:
+        if view.config not in configs or not view.paused:
+            continue
+        if view.limits and not view.paused_by:
+            advice = f"to remove the limit, run `ringrift-node resume {view.config}` in another terminal"
+            print_text(f"{view.config} stays {format_pause(view)}; {advice}")
+        else:
+            client.config_resume(view.config, by="cli")
+
+
+def _list_other_training_configs(client: Client, configs: Sequence[str]) -> list[str]:
+    views = client.configs().configs
+    return [
+        view.config for view in views if view.enabled and not (view.paused or view.parent or view.config in configs)
+    ]
+
+
+def _print_greeting(call: CliContext, node: LocalNode | None, configs: Sequence[str], *, is_watching: bool) -> None:
+    fields = {
+        "Dashboard": call.client.session.current_url,
+        "Data": node and str(node.plan.data_dir),
+        "Also training": node and _list_other_training_configs(call.client, configs),
+    }
+    effect = "stop watching" if is_watching else "stop the training"
+    call.emit(None, lambda _: ["", Fields(fields), f"Press Ctrl-C to {effect}.", ""])
+
+
+def _follow_training(view: TrainingView, node: LocalNode | None) -> None:
+    """Refresh the view until KeyboardInterrupt. An outage does not end the command, because training survives it."""
     is_available = True
     with show_progress() as show_lines:
-        while not is_interrupted():
+        while True:
             if node is not None:
                 node.exit_if_stopped()
             try:
@@ -85,9 +130,7 @@ def _follow_training(view: TrainingView, node: LocalNode | None, is_interrupted:
                 if not is_available:
                     print_timed_line("The cluster is available again")
                 is_available = True
-            for _ in range(SIGNAL_CHECKS_PER_REFRESH):
-                if not is_interrupted():
-                    time.sleep(REFRESH_INTERVAL_S / SIGNAL_CHECKS_PER_REFRESH)
+            time.sleep(REFRESH_INTERVAL_S)
 
 
 def _stop_training(client: Client, configs: Sequence[str], *, stops_jobs: bool) -> None:

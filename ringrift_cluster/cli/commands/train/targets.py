@@ -8,10 +8,12 @@ from pathlib import Path
 
 from ringrift_cluster.cli.commands.configs import validate_config_name
 from ringrift_cluster.cli.commands.projects.add import add_project
-from ringrift_cluster.cli.commands.projects.update import upload_project_code
+from ringrift_cluster.cli.commands.projects.update import update_project
 from ringrift_cluster.cli.core.command import get_extensions
+from ringrift_cluster.cli.core.config_inference import list_root_configs
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.project_arguments import find_project, list_project_configs, looks_like_path
+from ringrift_cluster.client import Client
 from ringrift_cluster.node.extension import GameConfigCreator
 from ringrift_cluster.projects import manifest, setting_changes
 from ringrift_cluster.projects.manifest import BadProject
@@ -47,24 +49,32 @@ class TrainingTarget:
                 EXIT_USAGE,
             )
 
-    def find_or_create_configs(self, call: CliContext, existing_configs: set[str]) -> list[str]:
-        directory = self.directory
-        if directory is not None:
-            return _register_or_update_project(call, directory)
-        name = self.text if self.text in existing_configs else derive_config_name(self.text)
-        project = next((project for project in call.client.projects().projects if project.name == self.text), None)
-        configs = [name] if name in existing_configs else list_project_configs(call.client, project)
-        if not configs:
+    def find_configs(self, client: Client) -> list[str]:
+        """Return the target's configs that exist."""
+        configs, projects = list_root_configs(client), client.projects().projects
+        if (directory := self.directory) is not None:
+            project = find_project(projects, str(directory))
+            return list_project_configs(client, project) or _list_in_place_configs(client, directory, configs)
+        if self.text in configs:
+            return [self.text]
+        project_configs = list_project_configs(client, next((row for row in projects if row.name == self.text), None))
+        return project_configs or [config for config in configs if config == derive_config_name(self.text)]
+
+    def create_or_update_configs(self, call: CliContext) -> None:
+        configs, directory = self.find_configs(call.client), self.directory
+        if directory is None and not configs:
             create_config = self._plan_game_config()
-            create_config(call, name)
-            return [name]
-        if self.gpu and not _uses_gpus(call, configs[0]):
+            create_config(call, derive_config_name(self.text))
+        elif self.gpu and not _uses_gpus(call, configs[0]):
             raise fail(
                 f"--gpu applies to a new config, but {configs[0]} exists and trains on CPUs; create another with "
                 "`ringrift-node configs create NAME --openspiel GAME --gpu`.",
                 EXIT_USAGE,
             )
-        return configs
+        elif directory is not None and not configs:
+            _register_project(call, directory)
+        elif directory is not None and not _is_registered_in_place(call.client, directory):
+            update_project(call, directory)
 
     def _plan_game_config(self) -> GameConfigCreator:
         for extension in get_extensions():
@@ -84,24 +94,23 @@ def derive_config_name(game: str) -> str:
     return "-".join(re.findall(r"(?<==)-?\w+|\w+", game.lower(), re.ASCII))
 
 
-def _register_or_update_project(call: CliContext, directory: Path) -> list[str]:
-    """Register a new project, or upload the current code of a known one. Return its configs."""
-    settings = {row.name: row for row in call.client.settings().settings if row.version}
-    project = find_project(call.client.projects().projects, str(directory))
-    if known_configs := list_project_configs(call.client, project):
-        upload_project_code(call, directory)
-        return known_configs
+def _is_registered_in_place(client: Client, directory: Path) -> bool:
+    return setting_changes.is_registered_in_place({row.name: row for row in client.settings().settings}, directory)
+
+
+def _list_in_place_configs(client: Client, directory: Path, existing_configs: list[str]) -> list[str]:
+    if not _is_registered_in_place(client, directory):
+        return []
     try:
-        is_in_place = setting_changes.is_registered_in_place(settings, directory)
-        if is_in_place:
-            names = manifest.load_project(directory, manifest.find_python(directory, None)).configs
-            if registered_names := [name for name in names if f"config/{name}" in settings]:
-                return registered_names
+        listed_configs = manifest.load_project(directory, manifest.find_python(directory, None)).configs
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
-    result, configs = add_project(call, directory, in_place=is_in_place)
+    return [config for config in listed_configs if config in existing_configs]
+
+
+def _register_project(call: CliContext, directory: Path) -> None:
+    result, _ = add_project(call, directory, in_place=_is_registered_in_place(call.client, directory))
     if result.evaluation_only:
         raise fail(
             f"{directory} has no stage for training; compare its players with `ringrift-node tests start`.", EXIT_USAGE
         )
-    return list(configs)

@@ -12,12 +12,13 @@ from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.live_area import can_redraw
 from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.problems import list_work_problems
 from ringrift_cluster.cli.render.progress import format_progress_bar
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD, EventQuery
-from ringrift_cluster.protocol.overview import ConfigOverview, OverviewQuery, StageOverview, StageState
+from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, OverviewQuery, StageOverview, StageState
 
 #: Without a terminal, the progress is printed as a line at this interval.
 PROGRESS_LINE_INTERVAL_S = 60.0
@@ -27,7 +28,7 @@ EVENT_STYLES = {"ModelPromoted": Style.GOOD, "JobFailed": Style.BAD, "WorkFailed
 
 
 class TrainingView:
-    """Shows some configs and their branches. The methods raise ClientError."""
+    """Shows the training of some configs. The methods raise ClientError."""
 
     def __init__(self, client: Client, configs: Sequence[str], last_seq: int) -> None:
         self._client = client
@@ -39,16 +40,12 @@ class TrainingView:
     def refresh(self, show_lines: Callable[..., None]) -> None:
         self._print_events()
         self._print_new_alerts()
-        rows = self.fetch_rows()
+        rows = fetch_rows(self._client, self._configs)
         show_lines("", *(line for row in rows for line in format_progress(row)))
         if not can_redraw(sys.stderr) and time.monotonic() >= self._next_line_s:
             self._next_line_s = time.monotonic() + PROGRESS_LINE_INTERVAL_S
             for row in rows:
                 print_timed_line(f"{format_summary(row)}; {row.activity}")
-
-    def fetch_rows(self) -> list[ConfigOverview]:
-        queries = (OverviewQuery(config=config, stages=True) for config in self._configs)
-        return [row for query in queries for row in self._client.overview(query).configs if not row.parent]
 
     def _print_events(self) -> None:
         # All kinds are read, because the position in a filtered list would fall behind the retained events.
@@ -62,11 +59,19 @@ class TrainingView:
                 print_timed_line(sentence, EVENT_STYLES.get(event.kind, Style.PLAIN))
 
     def _print_new_alerts(self) -> None:
-        alerts = self._client.status().alarms
-        for alert in alerts:
-            if alert.kind not in self._alert_kinds:
-                print_timed_line(f"Alert: {replace_ids_with_names(self._client, alert.sentence)}", Style.WARNING)
-        self._alert_kinds = {alert.kind for alert in alerts}
+        status = self._client.status()
+        # One alert covers all occurrences of its kind, and its sentence changes with their numbers and ages.
+        sentences = {alert.kind: alert.sentence for alert in status.alarms}
+        if status.paused:
+            sentences["cluster_paused"] = next(list_work_problems(status))
+        for kind in sentences.keys() - self._alert_kinds:
+            print_timed_line(f"Alert: {replace_ids_with_names(self._client, sentences[kind])}", Style.WARNING)
+        self._alert_kinds = set(sentences)
+
+
+def fetch_rows(client: Client, configs: Sequence[str]) -> list[ConfigOverview]:
+    queries = (OverviewQuery(config=config, stages=True) for config in configs)
+    return [row for query in queries for row in client.overview(query).configs if not row.parent]
 
 
 def print_timed_line(text: str, style: Style = Style.PLAIN) -> None:
@@ -81,8 +86,9 @@ def format_summary(row: ConfigOverview) -> str:
 
 def format_progress(row: ConfigOverview) -> Iterator[str]:
     yield format_summary(row)
-    if not row.stages:
+    if not row.stages or row.state is ConfigState.PAUSED:
         yield f"  {row.activity}{': ' * bool(row.detail)}{row.detail}"
+        return
     for stage in row.stages:
         yield f"  {STAGE_TITLES.get(stage.stage, stage.stage):<11}{_format_stage(stage)}"
 

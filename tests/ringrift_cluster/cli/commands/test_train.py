@@ -10,16 +10,18 @@ import pytest
 
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.train import cluster, session
-from ringrift_cluster.cli.commands.train.targets import derive_config_name
-from ringrift_cluster.cli.commands.train.view import TrainingView
+from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
+from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE
-from ringrift_cluster.client import Unreachable
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.config.members import store_node_id
+from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.commands.work import AddWork, PlaceWork
 from tests.ringrift_cluster.cli.calls import runner
-from tests.ringrift_cluster.cli.test_readable_names import queue_training
+from tests.ringrift_cluster.cli.test_readable_names import add_config, queue_training
 from tests.support.fake_voters import FakeVoter
 from tests.support.node_processes import free_ports
 
@@ -89,7 +91,7 @@ def test_ctrl_c_stops_only_the_training_that_the_command_has_started(
         return "paused" in cli("configs", "list")
 
     def refresh_after_outage_and_interrupt(view: TrainingView, show_lines: Any) -> None:
-        pauses_while_training.append(any(row.state == "paused" for row in view.fetch_rows()))
+        pauses_while_training.append(any(row.state == "paused" for row in fetch_rows(view._client, ["hex"])))
         if len(pauses_while_training) == 1:
             raise Unreachable(ProblemDocument("unreachable", "an outage"))
         refresh(view, show_lines)
@@ -101,3 +103,41 @@ def test_ctrl_c_stops_only_the_training_that_the_command_has_started(
     jobs = voter.machine.state.jobs
     assert (pauses_while_training, is_paused()) == ([False, False], was_paused)
     assert (jobs[f"{training}.1"].desired, jobs["mine.1"].desired) == ("stop" if was_paused else "run", "run")
+
+
+def interrupt(*arguments: Any) -> None:
+    signal.raise_signal(signal.SIGINT)
+
+
+def test_ctrl_c_just_after_the_creation_pauses_the_new_config(
+    voter: FakeVoter, url: str, cli: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue_training(voter, "go")
+    monkeypatch.setattr(TrainingTarget, "create_or_update_configs", lambda *_: interrupt(add_config(voter, "hex")))
+    cli("train", "hex")
+    with Client(url) as client:
+        assert {view.config: view.paused for view in client.configs().configs} == {"go": False, "hex": True}
+
+
+def test_a_config_at_its_limit_keeps_the_limit(
+    voter: FakeVoter, url: str, cli: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue_training(voter, "hex")
+    cli("pause", "hex", "--after", "20s")
+    voter.pass_time(21)
+    voter.commit_commands(*pause_configs_at_limits(voter.machine.state))
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    cli("train", "hex")
+    with Client(url) as client:
+        view = client.config("hex")
+    assert (view.paused, view.paused_by, len(view.limits)) == (True, "", 1)
+
+
+def test_nohup_keeps_a_command_running() -> None:
+    previous_handler = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        with catch_termination_signals() as is_interrupted:
+            signal.raise_signal(signal.SIGHUP)
+            assert not is_interrupted()
+    finally:
+        signal.signal(signal.SIGHUP, previous_handler)
