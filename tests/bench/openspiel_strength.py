@@ -2,12 +2,14 @@
 
     python -m tests.bench.openspiel_strength GAME [--directory DIR] [--seed 1] [--minutes 5] [--engine-games 100]
     python -m tests.bench.openspiel_strength GAME --start-from RECORDS
+    python -m tests.bench.openspiel_strength GAME --set NAME=VALUE [--set ...]
 
 Each release trains in a real cluster of one voter and one follower with one CPU slot, with default settings. Minutes
 are the CPU time of both nodes and all their jobs. The two champions then play each other. For a match against the
 outside engine, the current code trains three times as long. All models search with 64 simulations.
 
 With --start-from, the current code trains with and without imported games instead. The import counts as CPU time.
+With --set, it trains with these values and with the defaults at the same time, and both champions also play the engine.
 
 The champions are kept in DIR, and a training run whose champions are already there is not repeated.
 """
@@ -21,6 +23,8 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
@@ -43,7 +47,12 @@ LONG_RUN_FACTOR = 3
 
 
 def train_champions(
-    key: str, rules: str, tree: Path, files_by_minutes: dict[float, Path], records: Path | None = None
+    key: str,
+    rules: str,
+    tree: Path,
+    files_by_minutes: dict[float, Path],
+    records: Path | None = None,
+    values: Sequence[str] = (),
 ) -> None:
     """Train with the code in `tree`, and save the champion after each number of CPU minutes."""
     with tempfile.TemporaryDirectory(prefix="strength-") as folder:
@@ -61,7 +70,7 @@ def train_champions(
             for node in cluster.nodes.values():
                 node.start()
             wait_until(lambda: voter.get("/status")["feature_level"] >= OPENSPIEL_GAMES, "the cluster's feature level")
-            run_command("games", "create", key, "--openspiel", rules)
+            run_command("games", "create", key, "--openspiel", rules, *values)
             before_import = os.times()
             if records:
                 run_command("games", "add", key, str(records))
@@ -113,6 +122,27 @@ def compare_starts(rules: str, directory: Path, seed: int, minutes: float, recor
     print(f"RESULT {imported.stem} against {current.stem}: {result}", flush=True)
 
 
+def compare_values(
+    rules: str, directory: Path, seed: int, minutes: float, engine_games: int, values: list[str]
+) -> None:
+    key = f"{KEY}{seed}"
+    changed, default = (directory / f"{name}-{seed}.pt" for name in (",".join(values), "default"))
+    with ThreadPoolExecutor() as pool:
+        runs = [
+            pool.submit(train_champions, key, rules, ROOT, {minutes: path}, values=run_values)
+            for path, run_values in ((changed, values), (default, []))
+            if not path.exists()
+        ]
+    for run in runs:
+        run.result()
+    game = games.load(key, rules)
+    print(f"RESULT {changed.stem} against {default.stem}: {play_models(game, changed, default)}", flush=True)
+    if engine_games and gtp_opponents.find_opponent(game):
+        for path in (changed, default):
+            result = gtp_opponents.play_match(game, searching_player(game, path), None, engine_games)
+            print(f"RESULT {path.stem} against {result.opponent}: {result}", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("game", help="such as othello or go(board_size=7)")
@@ -121,12 +151,15 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--engine-games", type=int, default=100, help="games against the outside engine; may be 0")
     parser.add_argument("--start-from", type=Path, metavar="RECORDS", help="a file or directory for `games add`")
+    parser.add_argument("--set", action="append", metavar="NAME=VALUE", help="a value for `configs create`")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="champions-") as folder:
         directory = (args.directory or Path(folder)).resolve()
         directory.mkdir(parents=True, exist_ok=True)
         if args.start_from:
             compare_starts(args.game, directory, args.seed, args.minutes, args.start_from)
+        elif args.set:
+            compare_values(args.game, directory, args.seed, args.minutes, args.engine_games, args.set)
         else:
             compare_releases(args.game, directory, args.seed, args.minutes, args.engine_games)
 
