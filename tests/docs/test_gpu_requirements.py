@@ -35,6 +35,7 @@ from tests.support.memory_cluster import MemoryCluster
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "reference" / "gpu-requirements.md"
+RINGRIFT_PAGE = ROOT / "docs" / "reference" / "migrating.md"
 SCHEDULED = "yes"
 OBSTACLE_LABELS = {"gpu": "no (GPU)", "ram": "no (RAM)"}
 #: The memory of popular cards and cloud machines, as it is advertised.
@@ -149,9 +150,9 @@ def describe_habits(card: Card) -> str:
     return "The kernel manages its memory" if card.kernel_managed else "Idle"
 
 
-def assert_page_contains_table(table: str) -> None:
-    page = PAGE.read_text(encoding="utf-8") + "\n"
-    assert f"\n\n{table}\n\n" in page, f"put this table into {PAGE.name}:\n\n{table}"
+def assert_page_contains_table(page: Path, table: str) -> None:
+    text = page.read_text(encoding="utf-8") + "\n"
+    assert f"\n\n{table}\n\n" in text, f"put this table into {page.name}:\n\n{table}"
 
 
 def test_the_manual_lists_the_simulated_cards() -> None:
@@ -159,7 +160,7 @@ def test_the_manual_lists_the_simulated_cards() -> None:
         (card.label, f"{card.total_mib:,} MiB", f"{card.host_ram_mib / 1024:.1f} GiB", describe_habits(card))
         for card in CARDS
     ]
-    assert_page_contains_table(format_table(("Card", "GPU memory", "RAM of its machine", "State"), rows))
+    assert_page_contains_table(PAGE, format_table(("Card", "GPU memory", "RAM of its machine", "State"), rows))
 
 
 def test_the_manual_says_where_each_template_and_preset_is_scheduled(decisions: Decisions) -> None:
@@ -173,7 +174,8 @@ def test_the_manual_says_where_each_template_and_preset_is_scheduled(decisions: 
         names_by_row.setdefault(row, []).append(requirement.name)
     header = ("Source", "Template or stage", "GPU memory", "RAM", *(card.label for card in CARDS))
     rows = [(source, ", ".join(names), *cells) for (source, *cells), names in names_by_row.items()]
-    assert_page_contains_table(format_table(header, rows))
+    assert_page_contains_table(PAGE, format_table(header, [row for row in rows if row[0] != "RingRift"]))
+    assert_page_contains_table(RINGRIFT_PAGE, format_table(header, [row for row in rows if row[0] == "RingRift"]))
 
 
 def test_everything_is_scheduled_on_an_rtx_4090_that_drives_a_desktop(decisions: Decisions) -> None:
