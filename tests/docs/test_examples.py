@@ -1,4 +1,4 @@
-"""The examples of the README, the engine guide and the Python client guide run as documented."""
+"""The examples of the README, the engine guide, the Python client guide and external workers run as documented."""
 
 from __future__ import annotations
 
@@ -20,14 +20,18 @@ pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "training" / "python-client.md"
-PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
+WORKER_PAGE = ROOT / "docs" / "reference" / "scheduling.md"
+
+
+def read_python_programs(page: Path) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```", page.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
 
 
 @pytest.mark.cluster
 def test_every_example_of_the_python_client_runs(tmp_path: Path) -> None:
-    (worker,) = (program for program in PROGRAMS if "work_claim" in program)
+    (worker,) = read_python_programs(WORKER_PAGE)
     # The example that reads the files of `fleet create` needs a cluster with TLS.
-    others = [program for program in PROGRAMS if program != worker and "127.0.0.1:8770" in program]
+    others = [program for program in read_python_programs(PAGE) if "127.0.0.1:8770" in program]
     assert len(others) >= 4
     (script,) = re.findall(r"^ringrift-node settings set template/hello.*?(?=^```)", PAGE.read_text(), re.M | re.S)
     cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=3)

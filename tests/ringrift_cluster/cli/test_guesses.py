@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from typing import Any
 
 import click
@@ -87,16 +85,7 @@ def test_guesses_become_standard_commands() -> None:
     assert {typed: rewrite(typed) for typed in GUESSES} == GUESSES
 
 
-def test_the_command_table_of_the_manual_has_only_standard_commands_and_their_options() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "training" / "command-line.md").read_text()
-    rows = re.findall(r"^\| (?:`([\w ]+)`|No noun) \| .* \| (.*) \|$", page, re.MULTILINE)
-    assert len(rows) > 10
-    for noun, verbs in rows:
-        for usage in re.findall("`(.*?)`", re.sub(r"\(.*?\)", "", verbs)):
-            path = f"{noun} {re.split(r' [^a-z]', usage)[0]}".strip()
-            command = app.find_command_at(path)
-            assert not command.hidden, path
-            assert {*re.findall(r"--\w+", usage)} <= {flag for param in command.params for flag in param.opts}, usage
+def test_the_main_lists_accept_the_same_filters_and_formats() -> None:
     for noun in ("models", "tests", "jobs", "work"):
         flags = {flag for param in app.find_command_at(f"{noun} list").params for flag in param.opts}
         assert flags >= {"--config", "--status", "--limit", "-o", "--json"}

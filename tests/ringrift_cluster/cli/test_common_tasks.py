@@ -1,8 +1,7 @@
-"""Runs the command for each task in docs/training/command-line.md on a cluster that has been training."""
+"""Runs the commands for common tasks on a cluster that has been training."""
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterator
 from datetime import datetime
@@ -30,9 +29,46 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
 
-PAGE = Path(__file__).parents[3] / "docs" / "training" / "command-line.md"
-#: The config used in docs/training/command-line.md, and a config of the small cluster below.
-CONFIG, HERE = "connect-four", "hex8_3p"
+#: A config of the small cluster below.
+CONFIG = "hex8_3p"
+#: These commands use only the API and files in the working directory. They run in this order.
+COMMANDS = (
+    "status",
+    f"configs show {CONFIG}",
+    f"configs set {CONFIG} weight=30",
+    f"pause {CONFIG}",
+    f"resume {CONFIG}",
+    "pause",
+    "resume",
+    f"elo {CONFIG}",
+    "cluster history 'elo/*' --hours 168",
+    "events --kinds promoted --last 1",
+    f"models show {CONFIG} champion",
+    f"models get {CONFIG} --out best.pt",
+    f"models pin {CONFIG} g3",
+    f"models rollback {CONFIG}",
+    f"games show {CONFIG}",
+    f"games play {CONFIG}",
+    f"games add {CONFIG} old/*.db",
+    f"games remove {CONFIG} old.db",
+    "jobs",
+    "jobs list --status failed",
+    "why sp-1",
+    "logs sp-1",
+    "jobs retry sp-1",
+    "jobs cancel sp-1",
+    f"work get initial-{CONFIG}-0",
+    "why gpu-7",
+    "nodes",
+    "nodes gpus",
+    "nodes drain gpu-7 --stop-jobs",
+    "nodes undrain gpu-7",
+    "events -i --since 12h",
+    "events --kinds SettingChanged",
+    "cluster history --day yesterday",
+    "cluster cost",
+    "cluster backup cluster.backup --with-files",
+)
 #: a value that the output of each of these commands must contain
 ANSWERS = {
     "why gpu-7": "gpu-7",
@@ -42,44 +78,16 @@ ANSWERS = {
     "models get": "best.pt",
     "games show": "player 2",
     "games play": "player 2",
-    "models show": HERE,
-    "models rollback": HERE,
+    "models show": CONFIG,
+    "models rollback": CONFIG,
     "jobs list --status failed": "KeyError",
-    "cluster history 'elo": f"elo/{HERE}",
+    "cluster history 'elo": f"elo/{CONFIG}",
     "elo": "+/-",
     "events --kinds promoted": "ModelPromoted",
-    "events --kinds SettingChanged": f"config/{HERE}",
+    "events --kinds SettingChanged": f"config/{CONFIG}",
     "configs show": "training",
     "nodes drain": "gpu-7",
 }
-#: The beginnings of the commands that are executed. They use only the API and files in the working directory.
-EXECUTED = (
-    *("status", "pause", "resume", "elo", "events", "why", "logs", "work get"),
-    *("cluster backup cluster.backup", "cluster cost", "cluster history"),
-    *("configs show", f"configs set {CONFIG} weight"),
-    *(f"games add {CONFIG} old/", "games play", "games remove", "games show"),
-    *("jobs cancel", "jobs list", "jobs retry"),
-    *(f"models get {CONFIG} --out best.pt", "models pin", "models rollback", "models show"),
-    *("nodes drain", "nodes gpus", "nodes undrain"),
-)
-#: Groups that are executed without a subcommand.
-LISTINGS = ("jobs", "nodes")
-#: These commands need a project, a browser, real games files or a node that runs jobs, and have their own tests.
-NOT_RUN = (
-    "dashboard",
-    "projects update",
-    "run",
-    "jobs rerun",
-    "tests start",
-    "games get",
-    f"configs set {CONFIG} epochs",
-)
-
-
-def documented_commands() -> list[str]:
-    """Return the commands in the tables of docs/training/command-line.md, in order."""
-    rows = re.findall(r"^\|.*\| *(`ringrift-node .*`) *\|$", PAGE.read_text(), flags=re.MULTILINE)
-    return re.findall(r"`ringrift-node (.*?)`", "\n".join(rows))
 
 
 @pytest.fixture
@@ -92,7 +100,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     )
     fleet = Fleet(peers=1)
     fleet.join("gpu-7", fleet.state.peers["node-0"].facts)
-    while fleet.state.totals.get(HERE) is None or fleet.state.totals[HERE].promotions < 3:
+    while fleet.state.totals.get(CONFIG) is None or fleet.state.totals[CONFIG].promotions < 3:
         fleet.run_round()
     voter.adopt(fleet.machine)
     voter.commit_commands(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
@@ -105,14 +113,16 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     history = HistoryStore(tmp_path / "history.sqlite")
     begin, end = (second // 60 for second in parse_day_to_time_range("yesterday", datetime.now()))
     for minute, games in ((begin, 100.0), (begin + 700, 1334.0), (end, 1334.0), (end + 1, 1400.0)):
-        history.add_samples(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
+        history.add_samples(
+            minute, {f"games_per_hour/{CONFIG}": 60.0, f"games/{CONFIG}": games, f"elo/{CONFIG}": 500.0}
+        )
     services.files.logs = JobLogReader(tmp_path)
     best = services.files.blobs.add(b"the best net")
-    champion = voter.machine.state.index.champions[HERE]
+    champion = voter.machine.state.index.champions[CONFIG]
     # This node has the model file and accepts jobs, so it plays the game.
     voter.commit_commands(JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", fleet.state.peers["node-0"].facts))
     told = Evidence(kind="operator", note="a test")
-    voter.commit_commands(RegisterArtifact(best, 12, "model", HERE, "a"), PromoteModel(HERE, best, champion, told))
+    voter.commit_commands(RegisterArtifact(best, 12, "model", CONFIG, "a"), PromoteModel(CONFIG, best, champion, told))
 
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         return (Position(board=("12",), value=(0.0, 1.0)),)
@@ -131,7 +141,7 @@ def test_every_everyday_question_is_answered_by_its_command(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ask(command: str) -> Result:
-        words = shlex.split(command.replace(CONFIG, HERE).replace("work get sp-1", f"work get initial-{HERE}-0"))
+        words = shlex.split(command)
         expanded = [
             str(path) for word in words for path in (Path().glob(word) if word.startswith("old/") else [word])
         ]  # as a shell would
@@ -141,10 +151,7 @@ def test_every_everyday_question_is_answered_by_its_command(
     (tmp_path / "old").mkdir()
     (tmp_path / "old/old.db").write_text("1 5 9 1 5 9 1 5 9 1\n")
     outputs = {}
-    for command in documented_commands():
-        if command.startswith(NOT_RUN):
-            continue
-        assert command in LISTINGS or command.startswith(EXECUTED), f"add {command!r} to EXECUTED or NOT_RUN"
+    for command in COMMANDS:
         done = ask(command)
         assert done.exit_code == 0, (command, done.output, done.exception)
         assert done.stdout.strip(), command
