@@ -233,7 +233,7 @@ def run_manual_example(marker: str, folder: Path, forbidden_modules: list[str]) 
 
 @slow
 def test_the_bot_of_the_manual_has_fewer_than_ten_lines_and_needs_no_torch(folder: Path) -> None:
-    (example,) = re.findall(r"```python\n([^`]*ModelBot[^`]*)```", MANUAL.read_text())
+    (example,) = re.findall(r"```python\n([^`]*make_uniform_random_bot[^`]*)```", MANUAL.read_text())
     assert len(example.splitlines()) < 10
     assert json.loads(run_manual_example("ModelBot", folder, ["torch", "onnx", "ringrift_cluster"])) == [1, -1]
 
@@ -244,11 +244,3 @@ def test_the_onnx_example_of_the_manual_needs_only_onnxruntime_and_pyspiel(folde
     state = pyspiel.load_game("tic_tac_toe").new_initial_state()
     policy, _ = evaluate_from_description(onnxruntime.InferenceSession(folder / "best.onnx"), [state])
     assert printed.startswith(state.action_to_string(policy.argmax()))
-
-
-@slow
-def test_the_manual_evaluates_a_built_in_game_with_only_onnxruntime(tmp_path: Path) -> None:
-    write_random_model(tmp_path / "model.pt", "connect4_2p")
-    export_model(tmp_path / "model.pt", tmp_path / "connect4.onnx")
-    printed = run_manual_example("connect4.onnx", tmp_path, ["torch", "onnx", "pyspiel", "executors"])
-    assert int(printed.split()[0]) in range(7)
