@@ -178,7 +178,7 @@ def test_the_unit_for_manual_deployment_runs_a_node_and_keeps_its_jobs(cluster: 
     terminal.run(f"podman cp {wheel.filename} {FOLLOWER.name}:/srv")
     run_as_root(f"python3 -m venv /opt/ringrift/venv; /opt/ringrift/venv/bin/pip install -q /srv/{wheel.filename}")
     run_as_root("""mkdir /etc/ringrift; echo 'cluster = ["127.0.0.1:8770"]' > /etc/ringrift/node.toml""")
-    run_as_root(read_commands("deploy.md", "systemctl enable"))
+    run_as_root(read_commands("deploy-by-hand.md", "systemctl enable"))
     is_ready = FOLLOWER.format_root_command("/opt/ringrift/venv/bin/ringrift-node cluster leader")
     wait_for(lambda: terminal.try_run(is_ready).returncode == 0, "the node to start")
 
