@@ -82,7 +82,7 @@ ARCHITECTURE = Parameter(
     "architecture",
     int,
     1,
-    "Version of the network. For an OpenSpiel game, 2 learns faster, but release 0.4.0 cannot read its models.",
+    "Version of the network. For an OpenSpiel game, 2 learns faster.",
     1,
     2,
 )

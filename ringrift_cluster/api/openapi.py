@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Struct
 
 from ringrift_cluster.api import examples
+from ringrift_cluster.api.field_descriptions import add_field_descriptions
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol import problems
 from ringrift_cluster.protocol.base import Cursor, View, to_plain_data
@@ -95,6 +96,8 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
     for kind in {route.query for route in documented_routes if route.query is not None}:
         # The query Struct's fields are listed as parameters, so nothing refers to its schema.
         del components[_extract_schema_name_from_ref(schemas[kind])]
+    body_types = [kind for route in documented_routes for kind in (*route.request_body_types, *route.response_types)]
+    add_field_descriptions(components, [ProblemDocument, *body_types])
     _simplify_tuple_schemas(components)
     document["components"]["schemas"] = components
     return document

@@ -88,7 +88,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
     work = overview.work_by_status
     jobs = overview.live_jobs_by_type
     yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
-    yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
+    yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its name)", overview.peers_total)
     yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
     yield build_labelled_gauge("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
     not_ready_count = sum(alert.count for alert in alerts if alert.kind == NOT_READY.name)
@@ -128,7 +128,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
     yield gauge("training_jobs_running", "Active training jobs", jobs.get("training", 0))
     yield gauge(
         "cluster_selfplay_jobs_total",
-        "Active self-play jobs (a gauge, despite its legacy name)",
+        "Active self-play jobs (a gauge, despite its name)",
         jobs.get("selfplay", 0),
     )
     yield build_labelled_gauge("live_jobs", "Active jobs by work type", "work_type", jobs)

@@ -192,8 +192,7 @@ def _normalize_machine_price_in_json(name: str, text: str) -> str:
 async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
     """Remove a controller's setting.
 
-    The controller then runs with its defaults. This route can also remove a misspelled controller name that an earlier
-    release stored.
+    The controller then runs with its defaults. This route can also remove a misspelled controller name.
     """
     name = body.name
     group, _, key = name.partition("/")

@@ -12,7 +12,6 @@ NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 #: For each file, the function that yields its Markdown blocks.
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "cli.md": commands.cli_page,
-    "exit-codes.md": commands.exit_codes_page,
     "node-configuration.md": settings.node_page,
     "cluster-settings.md": settings.cluster_page,
     "ringrift-toml.md": project_file.page,

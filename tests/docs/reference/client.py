@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from ringrift_cluster import client
 from ringrift_cluster.client.operations import Operations
-from tests.docs.reference.api_types import api_types, summarize_type
 from tests.docs.reference.markdown import code, docstring, paragraph, table
+from tests.docs.reference.sample_node import read_openapi_document
 from tests.docs.reference.schemas import field_description, type_name
 
 
@@ -31,16 +31,10 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
     return f"```python\n{name}{text}{'' if result == 'None' else f' -> {result}'}\n```"
 
 
-def _link(name: str, kind: type) -> str:
-    return f"[{code(name)}](rest-api.md#{kind.__name__.lower()})"
-
-
-def _link_signature_types(signature: str) -> Iterator[str]:
-    """Yield a paragraph that links to the REST API types in a signature, if it has any."""
-    names = dict.fromkeys(re.findall(r"\b[A-Z]\w+", signature))
-    links = [_link(name, api_types()[name]) for name in names if name in api_types()]
-    if links:
-        yield paragraph(f"For the fields, see {' and '.join(links)}.")
+def _summarize_type(kind: type) -> str:
+    """Return the first sentence of a type's docstring."""
+    text = " ".join(docstring(kind.__doc__, kind.__name__).partition("\n\n")[0].split())
+    return re.split(r"(?<=\.) ", text, maxsplit=1)[0]
 
 
 def _query_type_blocks(name: str, kind: type[Struct], methods: dict[str, str]) -> Iterator[str]:
@@ -62,6 +56,10 @@ def page() -> Iterator[str]:
         "`ringrift_cluster.client` provides the blocking `Client` and the `AsyncClient`, which has the same methods as "
         "coroutines. For an introduction, see [Use the Python client](../training/python-client.md)."
     )
+    yield paragraph(
+        "The methods take and return the [types of the REST API](rest-api.md#types). The page `/docs` of any node "
+        "describes their fields."
+    )
     yield "## Client"
     yield docstring(client.Client.__doc__, "Client")
     yield _signature("Client", client.Client.__init__)
@@ -75,7 +73,6 @@ def page() -> Iterator[str]:
             methods[name] = _signature(name, flow)
             yield methods[name]
             yield docstring(flow.__doc__, f"the client method {name}")
-            yield from _link_signature_types(methods[name])
     exports = {name: getattr(client, name) for name in sorted(client.__all__)}
     classes = {name: value for name, value in exports.items() if isinstance(value, type)}
     yield "## Exceptions"
@@ -83,11 +80,10 @@ def page() -> Iterator[str]:
     yield table(("Exception", "Description"), errors)
     structs = {name: kind for name, kind in classes.items() if issubclass(kind, Struct)}
     yield "## Argument types"
-    yield "Import these types from `ringrift_cluster.client`. The links lead to the descriptions of their fields."
-    body_types = {name: kind for name, kind in structs.items() if kind.__name__ in api_types()}
-    yield table(
-        ("Type", "Description"), ((_link(name, kind), summarize_type(kind)) for name, kind in body_types.items())
-    )
+    yield "Import these types from `ringrift_cluster.client`. The REST API calls `Problem` a `ProblemDocument`."
+    schemas = read_openapi_document()["components"]["schemas"]
+    body_types = {name: kind for name, kind in structs.items() if kind.__name__ in schemas}
+    yield table(("Type", "Description"), ((code(name), _summarize_type(kind)) for name, kind in body_types.items()))
     yield "## Query types"
     yield paragraph(
         "These types hold the query parameters of a read. A method with a `query` parameter also accepts the fields as "

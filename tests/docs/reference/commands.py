@@ -1,8 +1,7 @@
-"""Generates the reference of the command line and of the exit codes."""
+"""Generates the reference of the command line."""
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -11,9 +10,7 @@ import click
 from ringrift_cluster.cli import app as cli
 from ringrift_cluster.cli import tree
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.node import lifecycle
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
-from tests.docs.reference.source import constant_comments
 
 PROGRAM = "ringrift-node"
 #: An option that at least this many commands share is described only once.
@@ -59,7 +56,7 @@ def cli_page() -> Iterator[str]:
     yield "# CLI reference"
     yield paragraph(
         f"This page lists every command of `{PROGRAM}`. `--help` prints the same text. See also the "
-        "[exit codes](exit-codes.md) and the [conventions that all commands share](command-line.md)."
+        "[exit codes](command-line.md#exit-codes) and the [conventions that all commands share](command-line.md)."
     )
     yield "## Common options"
     yield "Commands that contact a cluster accept these options. `--watch` applies only to commands that read."
@@ -71,23 +68,3 @@ def cli_page() -> Iterator[str]:
     yield "## Aliases"
     yield "The command names of earlier releases still work, but the help does not list them."
     yield table(("Alias", "Command"), ((code(alias), code(name)) for alias, name in sorted(cli_names.COMMANDS.items())))
-
-
-def exit_codes_page() -> Iterator[str]:
-    yield "# Exit codes"
-    yield "## Commands"
-    meanings = re.findall(r"(\d+) ([^,.]+)", cli.EXIT_CODES)
-    yield table(("Code", "Meaning"), ((number, f"{text[0].upper()}{text[1:]}.") for number, text in meanings))
-    yield paragraph(
-        "After code 4, the request may or may not have taken effect. [Retry a command in a "
-        "script](command-line.md#retry-a-command-in-a-script) explains when it is safe to retry."
-    )
-    yield "## The node process"
-    yield paragraph(
-        "`ringrift-node serve` exits with 0 after a clean shutdown, and with 130 or 143 if a second SIGINT or SIGTERM "
-        "interrupts the shutdown. After a failure, the last line of its log has the cause; "
-        "see [Troubleshooting](../operations/troubleshooting.md)."
-    )
-    comments = constant_comments(lifecycle)
-    codes = sorted((value, name) for name, value in vars(lifecycle).items() if name.startswith("EXIT_"))
-    yield table(("Code", "Meaning"), ((str(value), comments.get(name, "")) for value, name in codes))

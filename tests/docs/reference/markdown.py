@@ -44,11 +44,11 @@ def docstring(text: str | None, owner: str) -> str:
     return "\n\n".join(blocks)
 
 
-def table(headings: Row, rows: Iterable[Row], *, require_descriptions: bool = True) -> str:
+def table(headings: Row, rows: Iterable[Row]) -> str:
     """Format a table without its empty columns. Raises MissingDescriptionError if a row's last cell is empty."""
     rows = list(rows)
     undescribed = [row[0] for row in rows if not row[-1]]
-    if undescribed and require_descriptions:
+    if undescribed:
         raise MissingDescriptionError(f"{', '.join(undescribed)}: no description; add a help text or a #: comment")
     columns = [column for column in range(len(headings)) if any(row[column] for row in rows)]
 

@@ -8,14 +8,15 @@ from collections.abc import Iterator
 from typing import Any
 
 from ringrift_cluster.protocol.problems import ERROR_KINDS
-from tests.docs.reference.api_types import api_types, summarize_type, type_blocks
 from tests.docs.reference.markdown import Row, code, docstring, escape, paragraph, table
-from tests.docs.reference.sample_node import responses
+from tests.docs.reference.sample_node import read_openapi_document
 from tests.docs.reference.schemas import Schema, field_description, literal, type_name
 
 JSON = "application/json"
 #: A query parameter that at least this many operations share is described only once.
 COMMON_PARAMETER_USES = 12
+#: The end of an operation's description, which the page shortens.
+SCOPE_SENTENCE = "Requires the `{}` scope if authentication is enabled."
 HEADINGS = ("Query parameter", "Type", "Default", "Description")
 
 
@@ -30,12 +31,12 @@ def _query_rows(operation: Schema) -> Iterator[Row]:
 
 
 def _describe_json(schema: Schema) -> str:
-    """Summarize a JSON body, and link to the section with its fields."""
+    """Name the type of a JSON body, or describe a body that has no named type."""
     if "anyOf" in schema:
         return " Alternatively: ".join(map(_describe_json, schema["anyOf"]))
-    if kind := api_types().get(type_name(schema)):
-        return f"{summarize_type(kind)} See {type_name(schema, link=True)}."
-    return escape(schema.get("description", f"A JSON {type_name(schema, link=True)}."))
+    if "$ref" in schema:
+        return f"{code(type_name(schema))}."
+    return escape(schema.get("description", f"A JSON {type_name(schema)}."))
 
 
 def _describe_content(content: Schema) -> str:
@@ -54,20 +55,24 @@ def _operation_blocks(title: str, operation: Schema, common: list[Row]) -> Itera
     # The description omits the summary, unless the endpoint's docstring has only one line.
     summary = operation["summary"]
     details = operation["description"].removeprefix(f"{summary}.").removeprefix(summary)
+    details = details.removesuffix(SCOPE_SENTENCE.format(operation.get("x-scope")))
     yield docstring(f"{summary}.\n\n{details.strip()}".strip(), title)
-    if rows := [row for row in _query_rows(operation) if row not in common]:
-        yield table(HEADINGS, rows)
-    if body := operation.get("requestBody", {}).get("content"):
-        yield paragraph(f"Request body: {_describe_content(body)}")
-        if example := body.get(JSON, {}).get("example"):
-            yield f"```json\n{json.dumps(example)}\n```"
+    facts = [f"Scope: {code(operation['x-scope']) if 'x-scope' in operation else 'none'}."]
+    body = operation.get("requestBody", {}).get("content", {})
+    if body:
+        facts.append(f"Request body: {_describe_content(body)}")
     successes = (response for status, response in operation["responses"].items() if status.startswith("2"))
     if content := next(successes, {}).get("content"):
-        yield paragraph(f"Response: {_describe_content(content)}")
+        facts.append(f"Response: {_describe_content(content)}")
+    yield paragraph(" ".join(facts))
+    if rows := [row for row in _query_rows(operation) if row not in common]:
+        yield table(HEADINGS, rows)
+    if example := body.get(JSON, {}).get("example"):
+        yield f"```json\n{json.dumps(example)}\n```"
 
 
 def page() -> Iterator[str]:
-    document = json.loads(responses()["/openapi.json"])
+    document = read_openapi_document()
     by_tag: dict[str, dict[str, Any]] = defaultdict(dict)
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
@@ -77,31 +82,33 @@ def page() -> Iterator[str]:
     yield "# REST API reference"
     yield paragraph(
         "Every node serves this API on its HTTP port, and forwards writes to the leader. If "
-        "[authentication](../operations/security.md) is enabled, send a token in the header "
-        "`Authorization: Bearer TOKEN`. [Types](#types) describes the fields of the JSON bodies, and `/openapi.json` "
-        "has their complete schemas."
+        "[authentication](../operations/security.md) is enabled, send a token with the route's scope in the header "
+        "`Authorization: Bearer TOKEN`. The JSON under a route is an example of its request body."
     )
-    yield "## Common query parameters"
-    yield "Endpoints that read the cluster state, or that return a list, accept these parameters."
-    yield table(HEADINGS, common)
-    yield "## Errors"
-    yield "An error response is a [problem document](#problemdocument) (RFC 9457) with one of these codes."
-    errors = sorted(ERROR_KINDS.items(), key=lambda entry: (entry[1].status, entry[0]))
-    yield table(("Status", "Code", "Meaning"), ((str(kind.status), code(name), kind.title) for name, kind in errors))
-    for tag, operations in sorted(by_tag.items()):
-        yield f"## Endpoints: {tag}"
-        for title, operation in operations.items():
-            yield from _operation_blocks(title, operation, common)
     yield "## Types"
     yield paragraph(
-        "These are the JSON objects and enumerations of request bodies and responses. The type names are also those "
-        "of `/openapi.json` and of the [Python client](python-client.md); they do not appear in the JSON. "
-        "In names, a peer is a node and a gauntlet is a gating match."
+        "This page names the type of each request body and response. To read about the fields of a type, open `/docs` "
+        "on any node, which needs no token. For example, a local node describes `NewWork` at "
+        "<http://127.0.0.1:8770/docs#schema-NewWork>. `GET /openapi.json` returns the same content as an OpenAPI "
+        "document, and requires the `read` scope."
+    )
+    yield paragraph(
+        "The type names are also those of the [Python client](python-client.md); they do not appear in the JSON. "
+        "In names, a peer is a node and a gauntlet is a gating test."
     )
     yield paragraph(
         "Fields that end in `_ms` are in milliseconds. Unless stated otherwise, a field that ends in `at_ms` is a time "
         "on the cluster clock, whose current value is `clock_ms` in `GET /status`. In a request, a field that is not "
         "marked as required can be omitted. In a response, an unset field is absent."
     )
-    for name, kind in sorted(api_types().items()):
-        yield from type_blocks(kind, document["components"]["schemas"][name])
+    yield "## Common query parameters"
+    yield "Endpoints that read the cluster state, or that return a list, accept these parameters."
+    yield table(HEADINGS, common)
+    yield "## Errors"
+    yield "An error response is a `ProblemDocument` (RFC 9457) with one of these codes."
+    errors = sorted(ERROR_KINDS.items(), key=lambda entry: (entry[1].status, entry[0]))
+    yield table(("Status", "Code", "Meaning"), ((str(kind.status), code(name), kind.title) for name, kind in errors))
+    for tag, operations in sorted(by_tag.items()):
+        yield f"## Endpoints: {tag}"
+        for title, operation in operations.items():
+            yield from _operation_blocks(title, operation, common)

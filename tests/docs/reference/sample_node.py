@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import tempfile
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from tests.compat.released.interface import answers
 
@@ -17,3 +19,9 @@ def responses() -> dict[str, str]:
     """Return the response of a voter with a GPU and some work, by path."""
     with tempfile.TemporaryDirectory() as directory:
         return dict(zip(PATHS, asyncio.run(answers(Path(directory), *PATHS)), strict=True))
+
+
+@cache
+def read_openapi_document() -> dict[str, Any]:
+    document: dict[str, Any] = json.loads(responses()["/openapi.json"])
+    return document

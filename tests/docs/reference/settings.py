@@ -14,17 +14,17 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
+from ringrift_cluster.protocol.source_comments import read_field_comments
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.versioned_structs import SinceLevel
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
-from tests.docs.reference.source import field_comments
 from tests.support.extensions import ALL_POLICIES
 
 #: The distinct values that each source gives to a field, by (type name, field name).
 PresetValues = dict[tuple[str, str], dict[str, list[Any]]]
-ADOPT = "adopt"
+PROJECTS_ADD = "projects add"
 #: The project for which the values of `projects add` are shown.
 EXAMPLE_SPEED, EXAMPLE_JOBS = ProgramSpeed(start_s=1.0, game_s=0.5), 8
 #: The autoscaler and `projects update` write these groups, so operators have no fields to set.
@@ -36,7 +36,7 @@ INTERNAL_GROUPS = {
 
 def _node_rows() -> Iterator[Row]:
     schema = Settings.model_json_schema(by_alias=False)
-    comments = field_comments(Settings)
+    comments = read_field_comments(Settings)
     flags = {flag for param in app.commands["serve"].params for flag in param.opts}
     for name, field in Settings.model_fields.items():
         field_schema = schema["properties"][name]
@@ -91,7 +91,7 @@ def _preset_values() -> PresetValues:
     speeds = dict.fromkeys(("selfplay", "training", "evaluation"), EXAMPLE_SPEED)
     for section, sizes in choose_pipeline_sizes(speeds, EXAMPLE_JOBS).items():
         for name, size in sizes.items():
-            values[get_type_hints(GameConfig)[section].__name__, name][ADOPT].append(size)
+            values[get_type_hints(GameConfig)[section].__name__, name][PROJECTS_ADD].append(size)
     return values
 
 
@@ -103,7 +103,7 @@ def _summarize(values: list[Any]) -> str:
 
 
 def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> str:
-    comments, hints = field_comments(kind), get_type_hints(kind, include_extras=True)
+    comments, hints = read_field_comments(kind), get_type_hints(kind, include_extras=True)
     rows = []
     for field in msgspec.structs.fields(kind):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
@@ -112,12 +112,10 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
         overrides = [
             f"{source}: {_summarize(values)}"
             for source, values in presets[kind.__name__, field.name].items()
-            if values and (values != [plain] or source == ADOPT)
+            if values and (values != [plain] or source == PROJECTS_ADD)
         ]
-        description = comments.get(field.name, "")
-        for marker in getattr(hints[field.name], "__metadata__", ()):
-            if description and isinstance(marker, SinceLevel):
-                description += f" Requires feature level {marker.level}."
+        markers = getattr(hints[field.name], "__metadata__", ())
+        level = next((str(marker.level) for marker in markers if isinstance(marker, SinceLevel)), "")
         rows.append(
             (
                 code(field.name),
@@ -125,10 +123,11 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
                 unit(field.name),
                 literal(plain) if is_set else "required" if field.required else "unset",
                 "; ".join(overrides),
-                description,
+                level,
+                comments.get(field.name, ""),
             )
         )
-    return table(("Field", "Type", "Unit", "Default", "Presets", "Description"), rows)
+    return table(("Field", "Type", "Unit", "Default", "Presets", "Level", "Description"), rows)
 
 
 def cluster_page() -> Iterator[str]:
@@ -148,10 +147,14 @@ def cluster_page() -> Iterator[str]:
     )
     yield paragraph(
         "The Presets column shows the values that differ from the default. `demo` and `fleet` are the presets of "
-        "`ringrift-node settings seed`; a range covers the preset's configs or templates. `adopt` marks a value that "
-        "`ringrift-node projects add` derives from the measured speed of your programs. The value shown is for "
+        "`ringrift-node settings seed`; a range covers the preset's configs or templates. `projects add` marks a value "
+        "that this command derives from the measured speed of your programs. The value shown is for "
         f"{EXAMPLE_JOBS} concurrent jobs of programs that start in {EXAMPLE_SPEED.start_s:g} s and take "
         f"{EXAMPLE_SPEED.game_s:g} s per game. `projects add` does not change `timing` or other cluster-wide groups."
+    )
+    yield paragraph(
+        "The Level column shows the [feature level](compatibility.md#feature-levels) that a field requires. It matters "
+        "only in an upgraded cluster, because a new cluster has the highest level."
     )
     for name, kind in codec.GROUPS.items():
         yield f"## {name}{'/NAME' if name in codec.KEYED else ''}"

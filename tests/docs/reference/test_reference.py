@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
 
@@ -10,13 +9,12 @@ import pytest
 from msgspec import Struct
 
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
+from ringrift_cluster.protocol.source_comments import read_field_comments
 from statemachine.settings.cluster import Timing
 from tests.docs.reference import DIRECTORY, PAGES, render
 from tests.docs.reference.alert_kinds import list_alert_kinds
-from tests.docs.reference.api_types import api_types
 from tests.docs.reference.markdown import MissingDescriptionError, docstring, table
-from tests.docs.reference.sample_node import responses
-from tests.docs.reference.source import field_comments
+from tests.docs.reference.sample_node import read_openapi_document
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -37,17 +35,18 @@ def test_a_missing_description_is_an_error() -> None:
     class Undescribed(Struct):
         size: int
 
-    assert field_comments(Timing).keys() == set(Timing.__struct_fields__)
+    assert read_field_comments(Timing).keys() == set(Timing.__struct_fields__)
     with pytest.raises(MissingDescriptionError):
-        table(("Field", "Description"), [("size", field_comments(Undescribed).get("size", ""))])
+        table(("Field", "Description"), [("size", read_field_comments(Undescribed).get("size", ""))])
     with pytest.raises(MissingDescriptionError):
         docstring(Undescribed.__doc__, "Undescribed")
 
 
-def test_the_rest_reference_describes_every_type_of_the_openapi_document() -> None:
-    schemas = json.loads(responses()["/openapi.json"])["components"]["schemas"]
+def test_every_type_of_the_openapi_document_is_described() -> None:
+    schemas = read_openapi_document()["components"]["schemas"]
+    undescribed = {name for name, schema in schemas.items() if not schema.get("description")}
     # `Consistency` is the type of a query parameter, whose description lists the values.
-    assert api_types().keys() == schemas.keys() - {"Consistency"}
+    assert undescribed <= {"Consistency"}
 
 
 def test_every_alert_kind_is_described(source: str) -> None:
