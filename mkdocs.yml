@@ -127,4 +127,5 @@ nav:
       - internals/consensus.md
       - internals/simulation.md
       - internals/failures.md
+      - internals/guarantees.md
       - internals/design-decisions.md

@@ -27,7 +27,7 @@ from tests.support.release_check.catalog import MAKEFILES
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
-GUARANTEES = ROOT / "docs" / "reference" / "guarantees.md"
+GUARANTEES = ROOT / "docs" / "internals" / "guarantees.md"
 #: The migration guide mentions both former and current names.
 MIGRATING = ROOT / "docs" / "reference" / "migrating.md"
 #: This page also shows guessed commands, such as `models ls`.
