@@ -44,17 +44,19 @@ nav:
       - tutorials/engine-patch.md
       - tutorials/fleet.md
       - tutorials/demo.md
+      - status.md
   - Training guides:
       - training/openspiel.md
       - training/own-game.md
       - training/engine.md
       - training/pipeline-stages.md
       - training/use-gpus.md
+      - training/distributed.md
       - training/katago.md
       - training/ringrift.md
       - training/configs.md
+      - training/stronger-models.md
       - training/loss-curves.md
-      - training/replay-buffer.md
       - training/experiments.md
       - training/searches.md
       - training/compare-models.md
@@ -65,13 +67,16 @@ nav:
       - training/game-records.md
       - training/command-line.md
       - training/python-client.md
+      - training/troubleshooting.md
   - Operations guides:
       - operations/deploy.md
+      - operations/deploy-by-hand.md
       - operations/docker.md
       - operations/kubernetes.md
       - operations/production-checklist.md
       - operations/security.md
       - operations/nodes.md
+      - operations/voters.md
       - operations/rented-machines.md
       - operations/autoscaling.md
       - operations/slurm.md
@@ -87,28 +92,30 @@ nav:
       - concepts/pipeline.md
       - concepts/pacing.md
       - concepts/gating.md
-      - concepts/verdicts.md
       - concepts/architecture.md
       - concepts/jobs.md
       - concepts/scheduling.md
-      - concepts/high-availability.md
       - concepts/glossary.md
   - Reference:
       - reference/cli.md
       - reference/command-line.md
-      - reference/exit-codes.md
       - reference/ringrift-toml.md
+      - reference/configs.md
       - reference/job-templates.md
       - reference/game-protocols.md
       - reference/openspiel.md
       - reference/learner-parameters.md
+      - reference/training-metrics.md
       - reference/game-records.md
       - reference/matches.md
       - reference/node-configuration.md
       - reference/cluster-settings.md
       - reference/fleet.md
+      - reference/security.md
+      - reference/storage.md
       - reference/scheduling.md
       - reference/gpu-requirements.md
+      - reference/autoscaling.md
       - reference/provider-protocol.md
       - reference/rest-api.md
       - reference/python-client.md

@@ -1,4 +1,4 @@
-"""Decides which artifacts have expired, based only on the cluster state. See docs/operations/storage.md."""
+"""Decides which artifacts have expired, based only on the cluster state. See docs/reference/storage.md."""
 
 from __future__ import annotations
 

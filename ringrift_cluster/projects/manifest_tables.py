@@ -31,7 +31,7 @@ Values = dict[str, str | int | float | bool]
 #: The descriptions of the stages with a fixed role. A table with any other name is an additional stage.
 STAGE_DESCRIPTIONS = {
     "initial": "The stage that creates the first model. Required for training.",
-    "selfplay": "The stage that plays games with the champion. Required for training.",
+    "selfplay": "The stage that plays the games from which training learns. Required for training.",
     "training": "The stage that trains a candidate model on recent games. Required for training.",
     "evaluation": "The stage that plays a match between two players. Required, and may be the only stage.",
     "show": "The stage that prints one recorded game, for `games show` and the dashboard.",

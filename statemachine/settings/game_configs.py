@@ -137,7 +137,7 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
     #: Minimum number of games before a gating match is decided.
     floor_games: Annotated[int, Meta(ge=2, le=10**6)] = 100
-    #: Maximum number of games in a gating match.
+    #: Number of games after which an undecided gating test yields to untested candidates. The test can resume later.
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
     #: Number of groups per evaluation item. A group is one opening played with all seat rotations.
     groups_per_job: Annotated[int, Meta(ge=1, le=10**5)] = 25

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ringrift_cluster import __version__
 from tests.docs.test_documents import DOCS, FENCED_BLOCK, LINK, ROOT, broken_links, inline_code
 
 MANUAL = ROOT / "docs"
@@ -34,6 +35,12 @@ def find_make_targets(text: str) -> set[str]:
 def test_only_the_upgrade_guide_explains_feature_levels_to_users() -> None:
     pages = [page for page in USER_PAGES if re.search(r"feature\s+level", page.read_text(), flags=re.IGNORECASE)]
     assert [name_page(page) for page in pages] == ["operations/upgrading.md"]
+
+
+def test_only_the_pages_on_upgrades_name_earlier_releases() -> None:
+    earlier_release = re.compile(rf"(?<![\w.])(?!{re.escape(__version__)})0\.\d+\.0(?![\w.]*\w)")
+    pages = [page for page in PAGES if page.parent.name != "internals" and earlier_release.search(page.read_text())]
+    assert [name_page(page) for page in pages] == ["operations/upgrading.md", "reference/compatibility.md"]
 
 
 def test_only_the_demo_needs_a_make_target() -> None:

@@ -47,6 +47,7 @@ PICTURES: dict[str, tuple[Screenshot, ...]] = {
     ),
     "overview": (Screenshot("strength", ".recent-game .board", last=".config-card:nth-of-type(3)", height=1250),),
     "strength": (Screenshot(f"config/{MAIN_CONFIG}", "#elo .series", last="#elo"),),
+    "selfplay": (Screenshot(f"config/{MAIN_CONFIG}", "#selfplay .series", element="#selfplay", height=1250),),
     "learning-curves": (Screenshot(f"curves?configs={MAIN_CONFIG}", ".curve-charts .series", height=1000),),
     "branches": (Screenshot(f"branches/{BRANCHED_CONFIG}/{BRANCH}", ".runs"),),
     "models": (Screenshot(f"models/{MAIN_CONFIG}", "#model-list tbody tr"),),

@@ -85,6 +85,12 @@ def page() -> Iterator[str]:
         "[authentication](../operations/security.md) is enabled, send a token with the route's scope in the header "
         "`Authorization: Bearer TOKEN`. The JSON under a route is an example of its request body."
     )
+    yield paragraph(
+        "A write that has a `Request-Id` header takes effect [only once](guarantees.md), even if you repeat it. "
+        "The `Ringrift-Index` header of a response is its Raft log index. If an ID equals the name of an endpoint, "
+        "prefix the ID with a tilde, as in `/work/~pending`. Large JSON responses are compressed if the request "
+        "accepts gzip."
+    )
     yield "## Types"
     yield paragraph(
         "This page names the type of each request body and response. To read about the fields of a type, open `/docs` "
@@ -99,7 +105,8 @@ def page() -> Iterator[str]:
     yield paragraph(
         "Fields that end in `_ms` are in milliseconds. Unless stated otherwise, a field that ends in `at_ms` is a time "
         "on the cluster clock, whose current value is `clock_ms` in `GET /status`. In a request, a field that is not "
-        "marked as required can be omitted. In a response, an unset field is absent."
+        "marked as required can be omitted. In a response, an unset field is absent, and nested objects such as "
+        "`needs` omit the fields that have their default values."
     )
     yield "## Common query parameters"
     yield "Endpoints that read the cluster state, or that return a list, accept these parameters."
