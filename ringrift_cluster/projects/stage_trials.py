@@ -192,7 +192,9 @@ def run_stage_trials(
             outputs[stage.name] = result.outputs
         if stage.name == "selfplay":
             selfplay_counts.update(result.counts)
-        observer.on_trial_finished(result)
+        # The error of a program that Ctrl-C has stopped says nothing about the stage.
+        if not interrupted():
+            observer.on_trial_finished(result)
         return result
 
     if project.evaluation_only:

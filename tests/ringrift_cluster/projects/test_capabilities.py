@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -75,6 +76,26 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Pr
         found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver()
     )
     return found, trials.detect_capabilities(["random"])
+
+
+def test_a_trial_that_ctrl_c_has_stopped_is_not_reported_as_failed(tmp_path: Path) -> None:
+    checkout = tmp_path / "checkout"
+    checkout.mkdir()
+    (checkout / "engine.py").write_text("import signal; signal.pause()")
+    (checkout / manifest.FILE).write_text(FILE)
+    project = manifest.load_project(checkout, sys.executable)
+    observer = Mock(TrialObserver)
+    results = run_stage_trials(
+        project,
+        "race_2p",
+        sys.executable,
+        tmp_path / "trials",
+        run=True,
+        interrupted=lambda: observer.on_trial_started.called,
+        observer=observer,
+    )
+    assert [bool(result.problem) for result in results] == [True]
+    observer.on_trial_finished.assert_not_called()
 
 
 def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_path: Path) -> None:

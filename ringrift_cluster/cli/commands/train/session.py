@@ -20,6 +20,7 @@ from ringrift_cluster.cli.render.styles import Style
 from ringrift_cluster.cli.render.table import Fields
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import ALL_ROWS
+from ringrift_cluster.protocol.configs import ConfigView
 from statemachine.commands.jobs import StopJob
 from statemachine.origins import is_pipeline_item
 
@@ -60,15 +61,35 @@ def _train_on_cluster(call: CliContext, target: TrainingTarget, node: LocalNode 
             _stop_training(client, started_configs, stops_jobs=node is None)
     if not configs:
         raise KeyboardInterrupt
+    # An unreachable cluster has already been reported, and the state of its configs is unknown.
     with suppress(ClientError), client.session.without_retries():
-        for row in fetch_rows(client, configs):
-            print_text(format_summary(row))
-        if node is not None and (other_configs := _list_other_training_configs(client, configs)):
-            print_text(f"The local node stops too, and with it the training of {', '.join(other_configs)}.")
-    if started_configs:
+        _print_final_state(client, target, configs, node)
+
+
+def _print_final_state(client: Client, target: TrainingTarget, configs: Sequence[str], node: LocalNode | None) -> None:
+    for row in fetch_rows(client, configs):
+        print_text(format_summary(row))
+    if node is not None and (other_configs := _list_other_training_configs(client, configs)):
+        print_text(f"The local node stops too, and with it the training of {', '.join(other_configs)}.")
+    views = [view for view in client.configs().configs if view.config in configs]
+    for view in views:
+        if _is_paused_at_limit(view):
+            print_text(_describe_reached_limit(view))
+        elif not view.paused:
+            print_text(f"{view.config} keeps training. To stop it, run `ringrift-node pause {view.config}`.")
+    if any(view.paused and not _is_paused_at_limit(view) for view in views):
         print_text(f"Training is paused. To continue, run `ringrift-node train {shlex.quote(target.text)}`.")
-    for config in (config for config in configs if config not in started_configs):
-        print_text(f"{config} was already training, and continues. To stop it, run `ringrift-node pause {config}`.")
+
+
+def _is_paused_at_limit(view: ConfigView) -> bool:
+    return view.paused and bool(view.limits) and not view.paused_by
+
+
+def _describe_reached_limit(view: ConfigView) -> str:
+    return (
+        f"{view.config} was {format_pause(view)}. To remove the limit, run `ringrift-node resume {view.config}` while "
+        "the node runs."
+    )
 
 
 def _connect_to_cluster(call: CliContext) -> None:
@@ -88,9 +109,8 @@ def _resume_configs(client: Client, configs: Sequence[str]) -> None:
     for view in client.configs().configs:
         if view.config not in configs or not view.paused:
             continue
-        if view.limits and not view.paused_by:
-            advice = f"to remove the limit, run `ringrift-node resume {view.config}` in another terminal"
-            print_text(f"{view.config} stays {format_pause(view)}; {advice}")
+        if _is_paused_at_limit(view):
+            print_text(_describe_reached_limit(view))
         else:
             client.config_resume(view.config, by="cli")
 
@@ -137,7 +157,8 @@ def _stop_training(client: Client, configs: Sequence[str], *, stops_jobs: bool) 
     """Pause configs, so that a later run of the node does not train them unasked. A local node stops its own jobs."""
     for config in configs:
         try:
-            client.config_pause(config, PAUSE_REASON, by="cli")
+            with show_progress(f"pausing {config}"):
+                client.config_pause(config, PAUSE_REASON, by="cli")
             if stops_jobs:
                 _stop_pipeline_jobs(client, config)
         except ClientError as error:

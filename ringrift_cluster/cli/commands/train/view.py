@@ -87,7 +87,7 @@ def format_summary(row: ConfigOverview) -> str:
 def format_progress(row: ConfigOverview) -> Iterator[str]:
     yield format_summary(row)
     if not row.stages or row.state is ConfigState.PAUSED:
-        yield f"  {row.activity}{': ' * bool(row.detail)}{row.detail}"
+        yield f"  {row.activity}" if row.activity.endswith(row.detail) else f"  {row.activity}: {row.detail}"
         return
     for stage in row.stages:
         yield f"  {STAGE_TITLES.get(stage.stage, stage.stage):<11}{_format_stage(stage)}"

@@ -11,7 +11,7 @@ import pytest
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.train import cluster, session
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
-from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows
+from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
@@ -127,10 +127,27 @@ def test_a_config_at_its_limit_keeps_the_limit(
     voter.pass_time(21)
     voter.commit_commands(*pause_configs_at_limits(voter.machine.state))
     monkeypatch.setattr(TrainingView, "refresh", interrupt)
-    cli("train", "hex")
+    last_line = cli("train", "hex").splitlines()[-1]
+    assert "resume hex" in last_line
     with Client(url) as client:
         view = client.config("hex")
     assert (view.paused, view.paused_by, len(view.limits)) == (True, "", 1)
+
+
+@pytest.mark.parametrize(("is_paused_meanwhile", "suggested_command"), [(False, "pause hex"), (True, "train hex")])
+def test_a_watcher_suggests_the_command_that_fits_the_final_state(
+    voter: FakeVoter, cli: Any, monkeypatch: pytest.MonkeyPatch, is_paused_meanwhile: bool, suggested_command: str
+) -> None:
+    def change_state_and_interrupt(view: TrainingView, show_lines: Any) -> None:
+        if is_paused_meanwhile:
+            view._client.config_pause("hex", "maintenance", by="alice")
+        progress = "".join(format_progress(fetch_rows(view._client, ["hex"])[0]))
+        assert progress.count("maintenance") == is_paused_meanwhile
+        interrupt()
+
+    queue_training(voter, "hex")
+    monkeypatch.setattr(TrainingView, "refresh", change_state_and_interrupt)
+    assert suggested_command in cli("train", "hex").splitlines()[-1]
 
 
 def test_nohup_keeps_a_command_running() -> None:
