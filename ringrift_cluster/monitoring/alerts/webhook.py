@@ -45,6 +45,22 @@ def format_alert_name(alert: Alarm) -> str:
     return f"{alert.kind}/{alert.work_type}" if alert.work_type and alert.kind != DEAD_LETTERS.name else alert.kind
 
 
+def create_webhook_client() -> httpx.AsyncClient:
+    """Return a client for the webhook. The node's shared client would send the node's token to the webhook."""
+    ssl_context = httpx.create_ssl_context(trust_env=False)
+    # Add the machine's CAs, or SSL_CERT_FILE and SSL_CERT_DIR. With `trust_env`, these variables would replace the
+    # public CAs, and the proxy variables would apply.
+    ssl_context.set_default_verify_paths()
+    return httpx.AsyncClient(timeout=10.0, verify=ssl_context, trust_env=False)
+
+
+def _describe_delivery_error(error: Exception) -> str:
+    """Return the reason for the log. The error's message may include the webhook URL, which may contain a secret."""
+    if "CERTIFICATE_VERIFY_FAILED" in str(error):
+        return "the webhook's certificate failed verification; if it is from a private CA, set SSL_CERT_FILE to that CA"
+    return type(error).__name__
+
+
 class AlertNotifier:
     """Tracks alerts and sends changes to the webhook on each call to `send_due_notifications`."""
 
@@ -69,8 +85,7 @@ class AlertNotifier:
         self._next_attempt_s = 0.0
 
     async def run(self) -> None:
-        # Use a separate HTTP client, because the node's shared client would send the node's token to the webhook.
-        async with httpx.AsyncClient(timeout=10.0, trust_env=False) as http:
+        async with create_webhook_client() as http:
             while True:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 await self.send_due_notifications(http)
@@ -146,7 +161,6 @@ class AlertNotifier:
                 return True
             reason = f"the webhook returned HTTP {response.status_code}"
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-            # Log only the error type, because the message may include the webhook URL, which may contain a secret.
-            reason = type(error).__name__
+            reason = _describe_delivery_error(error)
         log.warning("event=alert_not_sent alert=%s reason=%s", name, reason)
         return False

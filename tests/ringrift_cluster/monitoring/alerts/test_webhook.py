@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import datetime as dt
+import ssl
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -9,7 +13,8 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
+from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier, create_webhook_client
+from ringrift_cluster.security.certs import create_ca_key_pair, issue_certificate
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from tests.ringrift_cluster.api.conftest import orders, services  # noqa: F401 - fixtures
@@ -138,3 +143,32 @@ async def test_a_voter_without_a_leader_says_so_and_one_that_follows_says_nothin
     replica.override_status(leader_id=None)
     await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == [("no_leader", "firing")]
+
+
+@pytest.mark.parametrize(("ca_file", "is_trusted"), [("ca.crt", True), ("other-ca.crt", False), ("absent.crt", False)])
+async def test_a_private_ca_is_trusted_only_if_the_environment_names_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ca_file: str, is_trusted: bool
+) -> None:
+    now = dt.datetime.now(dt.UTC)
+    authority = create_ca_key_pair("chat", now, days=1)
+    server_pair = issue_certificate(authority, "chat", False, [], now, days=1)
+    (tmp_path / "ca.crt").write_bytes(authority.cert)
+    (tmp_path / "other-ca.crt").write_bytes(create_ca_key_pair("other", now, days=1).cert)
+    (tmp_path / "chat.pem").write_bytes(server_pair.cert + server_pair.key)
+    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_context.load_cert_chain(tmp_path / "chat.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / ca_file))
+
+    async def accept_message(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.close()
+
+    server = await asyncio.start_server(accept_message, "127.0.0.1", 0, ssl=server_context)
+    async with server, create_webhook_client() as http:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}/hook"
+        if is_trusted:
+            assert (await http.post(url)).status_code == 204
+        else:
+            with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
+                await http.post(url)
