@@ -8,6 +8,7 @@ from __future__ import annotations
 import platform
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping
@@ -19,6 +20,8 @@ INDEX_ROOT = "https://download.pytorch.org/whl"
 #: The oldest Linux driver for each major CUDA version. That driver also runs programs built for later minor versions.
 MINIMUM_DRIVER = {12: 525, 13: 580}
 NVIDIA_SMI_TIMEOUT_S = 60
+#: WSL 2 does not add this directory to the PATH of SSH sessions and services.
+WSL_NVIDIA_SMI = "/usr/lib/wsl/lib/nvidia-smi"
 
 #: A compute capability, such as (8, 6).
 Capability = tuple[int, int]
@@ -59,8 +62,11 @@ class TorchBuild:
         return f"torch=={TORCH_VERSION}+{self.name}"
 
     def install_command(self, python: str = sys.executable) -> str:
-        """Return the shell command that installs this build for an interpreter."""
-        return shlex.join([python, "-m", "pip", "install", self.pip_requirement, "--index-url", self.index_url])
+        """Return the shell command that installs this build and its dependencies for an interpreter."""
+        pip_install = shlex.join([python, "-m", "pip", "install", self.pip_requirement])
+        # pip 23.0 to 23.2 rejects some dependencies on PyTorch's index. The second command finds torch installed, and
+        # takes the dependencies from pip's configured index.
+        return f"{pip_install} --no-deps --index-url {shlex.quote(self.index_url)} && {pip_install}"
 
     def can_run_on_gpu(self, capability: Capability, architecture: str) -> bool:
         """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""
@@ -157,7 +163,8 @@ def query_cuda_version_and_capabilities(visible_devices: str | None = None) -> t
 
 def _query_gpus(fields: str) -> list[list[str]]:
     """Return the given fields for each GPU. Raises DriverQueryError, or FileNotFoundError without `nvidia-smi`."""
-    command = ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader"]
+    program = shutil.which("nvidia-smi") or shutil.which(WSL_NVIDIA_SMI) or "nvidia-smi"
+    command = [program, f"--query-gpu={fields}", "--format=csv,noheader"]
     try:
         result = subprocess.run(
             command,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 
 import pytest
@@ -76,13 +75,6 @@ def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(build):
             assert build.can_run_on_gpu(divmod(device, 10), architecture) == is_supported, (architecture, device)
 
 
-def test_the_install_command_names_interpreter_build_and_index():
-    words = shlex.split(choose_torch_build("12.8", architecture="x86_64").install_command("/my env/python"))
-    assert words[0] == "/my env/python"
-    assert words[-3].endswith("+cu126")
-    assert words[-1].endswith("/cu126")
-
-
 @pytest.mark.parametrize(
     ("driver", "visible", "expected"),
     [
@@ -101,7 +93,17 @@ def test_the_driver_is_read_from_nvidia_smi(tmp_path, monkeypatch, driver, visib
 
 def test_a_missing_driver_differs_from_a_broken_one(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(torch_builds, "WSL_NVIDIA_SMI", str(tmp_path / "absent"))
     assert query_cuda_version_and_capabilities() == ("", [])
     simulate_nvidia_smi(tmp_path, "580.65.06")
     with pytest.raises(DriverQueryError):
         query_cuda_version_and_capabilities()
+
+
+def test_nvidia_smi_of_wsl_is_used_if_the_path_has_none(tmp_path, monkeypatch):
+    wsl_directory = simulate_nvidia_smi(tmp_path / "wsl", "580.65.06", "8.9")
+    monkeypatch.setattr(torch_builds, "WSL_NVIDIA_SMI", str(wsl_directory / "nvidia-smi"))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert query_cuda_version_and_capabilities() == ("13", [(8, 9)])
+    simulate_nvidia_smi(tmp_path, "570.148.08", "9.0")
+    assert query_cuda_version_and_capabilities() == ("12", [(9, 0)])

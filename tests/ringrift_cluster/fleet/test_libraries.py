@@ -114,6 +114,17 @@ def test_torch_follows_the_driver(
         install("570.148", "8.9")
 
 
+@pytest.mark.usefixtures("release")
+def test_the_repair_command_takes_torch_from_its_index_and_the_dependencies_from_pypi(tmp_path: Path) -> None:
+    environment = tmp_path / "my env"
+    lend_pip(environment)
+    build = torch_builds.choose_torch_build("12.8")
+    command = build.install_command(str(environment / "bin" / "python"))
+    subprocess.run(["sh", "-c", command], check=True)
+    installed = {path.stem for path in environment.glob("lib/*/site-packages/*.dist-info")}
+    assert installed == {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+
+
 @pytest.mark.parametrize(
     ("driver", "free_bytes", "message"),
     [("510.108", 10**11, "525"), ("570.148", libraries.CPU_TORCH_BYTES * 2, "9250")],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import shutil
 import signal
 import subprocess
 import sys
@@ -35,6 +36,8 @@ IDLE_TIMEOUT_S = 120
 SLOW_REQUESTS = ("populate", "pack", "pack_directories", "snapshot", "drop", "ask", "hash", "verify", "tidy")
 SLOW_THREADS = 4
 THREADS = 16
+#: WSL 2 does not add this directory to the PATH of SSH sessions.
+WSL_NVIDIA_SMI = "/usr/lib/wsl/lib/nvidia-smi"
 #: Exceptions that are reported to the gateway node by name.
 NAMED_ERRORS = (HostClaimedByOtherAgent, DigestMismatch, ProgramNotInstalled, process_control.ResultCommandError)
 REQUEST_ERRORS = (OSError, ValueError, TypeError, AttributeError, LookupError, EOFError, BadCheckpoint, *NAMED_ERRORS)
@@ -137,9 +140,10 @@ class HostServer:
         The exit code is ignored, because a warning (such as a corrupt infoROM) can follow a complete GPU list.
         """
         fields = "uuid,name,memory.total,memory.used,utilization.gpu,temperature.gpu,driver_version,compute_mode"
+        program = shutil.which("nvidia-smi") or WSL_NVIDIA_SMI
         try:
             result = subprocess.run(
-                ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader,nounits"],
+                [program, f"--query-gpu={fields}", "--format=csv,noheader,nounits"],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 timeout=20,

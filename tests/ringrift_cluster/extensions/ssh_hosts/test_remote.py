@@ -34,6 +34,7 @@ from ringrift_cluster.extensions.ssh_hosts.files import (
     validate_output_path,
 )
 from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
+from ringrift_cluster.extensions.ssh_hosts.remote import server as remote_server
 from ringrift_cluster.extensions.ssh_hosts.remote.files import DigestMismatch, HostClaimedByOtherAgent
 from ringrift_cluster.extensions.ssh_hosts.remote.frames import HELLO, encode_frame, read_frame
 from ringrift_cluster.extensions.ssh_hosts.remote.jobs import JobRequestHandler
@@ -83,6 +84,17 @@ def test_a_warning_of_nvidia_smi_after_its_answer_hides_no_device(
     program.write_text(f"#!/bin/sh\necho '{lines}'\nexit {code}\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert [gpu.uuid for gpu in parse_nvidia_smi(post.query_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
+
+
+def test_nvidia_smi_of_wsl_is_used_if_the_path_has_none(
+    post: HostServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "nvidia-smi"
+    program.write_text("#!/bin/sh\necho 'GPU-a, T4, 16384, 0, 0, 40, 580.95'\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(remote_server, "WSL_NVIDIA_SMI", str(program))
+    monkeypatch.setenv("PATH", str(tmp_path / "empty"))
     assert [gpu.uuid for gpu in parse_nvidia_smi(post.query_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
 
 
