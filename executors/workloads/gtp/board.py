@@ -48,6 +48,10 @@ class Board(ABC):
     def play(self, move: Move) -> None:
         """Add a move. Raises CommandError."""
 
+    def play_model_move(self, move: Move) -> None:
+        """Add a move that the model chose. Raises CommandError."""
+        self.play(move)
+
     @abstractmethod
     def choose_vertex(self, color: int, search: Search) -> str:
         """Return the model's move without playing it. Raises CommandError."""

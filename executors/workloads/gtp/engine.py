@@ -101,7 +101,7 @@ class GtpEngine:
     def _generate_move(self, color_word: str) -> str:
         color, start_time = parse_color(color_word), self._timer()
         vertex = self._choose_vertex(color)
-        self._board.play(Move(color, vertex))
+        self._board.play_model_move(Move(color, vertex))
         self._clocks[color].record_move(self._timer() - start_time)
         return vertex
 

@@ -21,6 +21,7 @@ class HexBoard(Board):
     name = "Hex"
     words = (PASS, SWAP_PIECES, SWAP_SIDES, RESIGN)
     directions = (*Board.directions, (-1, 1), (1, -1))
+    _has_model_opened = False
 
     def list_commands(self, search: Search) -> Mapping[str, Command]:
         return {"hexgui-analyze_commands": lambda: ""}  # HexGui sends this command to every program.
@@ -38,7 +39,14 @@ class HexBoard(Board):
                 raise CommandError(ILLEGAL_MOVE, "only a square board can be mirrored; use swap-sides")
         elif move.vertex != RESIGN and self.find_cell(move.vertex) in self.read_stones():
             raise CommandError(ILLEGAL_MOVE, f"{move.vertex} is occupied")
+        if not self.moves:
+            self._has_model_opened = False
         self.moves.append(move)
+
+    def play_model_move(self, move: Move) -> None:
+        self.play(move)
+        if len(self.moves) == 1:
+            self._has_model_opened = True
 
     def choose_vertex(self, color: int, search: Search) -> str:
         if self._find_connected_color() is not None:
@@ -49,7 +57,9 @@ class HexBoard(Board):
         for cell in cells:
             position.apply_action(self._transpose(cell) if transposed else cell)
         # A single white stone is how HexGui sends the position after a swap.
-        may_swap = len(self.moves) == 1 and not transposed and self.rows == self.columns
+        is_first_reply = len(self.moves) == 1 and not transposed
+        # HexGui does not send `swap-sides`. If the model must reply to its own stone, the opponent may have swapped.
+        may_swap = is_first_reply and not self._has_model_opened and self.rows == self.columns
         actions = [action for action in position.legal_actions() if may_swap or action < self.game.cells]
         action = search(wrap_position(self.game, position, actions))
         if action == self.game.cells:

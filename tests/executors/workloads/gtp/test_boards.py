@@ -153,6 +153,19 @@ def test_hex_the_model_swaps_only_as_the_first_reply() -> None:
     assert session.read_board() == ".X./.../..O"
 
 
+def test_hex_the_model_does_not_swap_its_own_opening() -> None:
+    """When its user swaps sides, HexGui sends only the next `genmove`."""
+    session = Session("hex(board_size=3,swap=true)")
+    assert [session.send("genmove b"), session.send("genmove w")] == ["c3", "b3"]
+    session.send("undo")
+    assert session.send("genmove w") == "b3"
+    session.send("clear_board")
+    session.play("b:c3")
+    assert session.send("genmove w") == "swap-pieces"
+    session.send("undo")
+    assert session.send("genmove w") == "swap-pieces"
+
+
 def test_hex_accepts_stones_in_any_order_but_moves_only_in_turn() -> None:
     session = Session("hex(board_size=3)")
     session.play("b:a1 b:b1")
