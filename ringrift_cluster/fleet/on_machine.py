@@ -410,7 +410,8 @@ def write_private_file(path: Path, data: bytes) -> bool:
     if path.exists() and path.read_bytes() == data:
         return False
     new = path.with_name(f"{path.name}.new")
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+    # Without O_SYNC, a power failure after the rename can leave an empty token or key.
+    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_SYNC, 0o600), "wb") as file:
         file.write(data)
     new.replace(path)
     return True

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import getpass
 import os
 import re
 import secrets
 from pathlib import Path
 
+from executors.storage import durable_files
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
@@ -33,13 +35,21 @@ def create_token_file(client: Client, request: NewToken, out: Path) -> Made:
         token = client.token_create(request)
         os.lseek(descriptor, 0, os.SEEK_SET)
         os.ftruncate(descriptor, os.write(descriptor, f"{token.secret}\n".encode()))
+        durable_files.sync_descriptor(descriptor)
     except OSError as error:
         raise _build_file_creation_error(out, error) from error
     finally:
         os.close(descriptor)
         if token is None:
             path.unlink()
+    _sync_file_name(path)
     return token
+
+
+def _sync_file_name(path: Path) -> None:
+    # A directory without read permission cannot be synced. The token is usable nevertheless.
+    with contextlib.suppress(OSError):
+        durable_files.sync_directory(path.parent)
 
 
 def _build_file_creation_error(out: Path, error: OSError) -> InvalidFleetInputError:
@@ -53,3 +63,4 @@ def create_operator_token(client: Client, cluster_files: SavedClusterDirectory) 
     user = re.sub(r"[^A-Za-z0-9]+", "-", getpass.getuser()).strip("-")
     create_token_file(client, NewToken(name=f"admin-{user}-{secrets.token_hex(2)}", scope=Scope.ADMIN), draft)
     draft.rename(cluster_files.operator_token_path)
+    _sync_file_name(cluster_files.operator_token_path)
