@@ -160,6 +160,12 @@ class RaftReplica:
 
     async def transfer_leadership(self, target: str | None = None) -> str:
         """Transfer leadership and return the new leader's node ID. Raises NoLeader if the transfer fails."""
+        voters = self.status().voters
+        if target is None and len(voters) == 1:
+            raise NoLeader(
+                f"cannot transfer leadership, because {voters[0]} is the only voter; "
+                "add another voter with `ringrift-node cluster voters add NODE`"
+            )
         timeout_s = 4 * self._thread.config.timing.election_max_s
         new_leader: str | None = await self._run_on_consensus_thread(
             partial(leadership_transfer.start_transfer, self._voter, target, timeout_s)

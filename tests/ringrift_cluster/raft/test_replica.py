@@ -151,6 +151,15 @@ async def test_leadership_moves_under_load_and_no_command_fails(tmp_path):
             await leader.transfer_leadership("no-such-voter")
 
 
+async def test_the_only_voter_refuses_a_transfer_and_suggests_adding_a_voter(tmp_path):
+    async with Loopback(tmp_path, "a") as cluster:
+        await cluster.start()
+        leader = await cluster.leader()
+        with pytest.raises(NoLeader, match="cluster voters add"):
+            await leader.transfer_leadership()
+        assert await leader.transfer_leadership("a") == "a"
+
+
 async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(tmp_path):
     async with Loopback(tmp_path, "a", limits=RaftLimits(window_entries=30)) as cluster:
         await cluster.start()
