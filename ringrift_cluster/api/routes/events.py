@@ -26,7 +26,7 @@ from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted, format_feature_level_requirement
 from statemachine import queries
 from statemachine.errors import Code
 from statemachine.feature_levels import EVENT_DETAILS
@@ -271,7 +271,10 @@ async def stream_encoded_events(
     bookmarks: bool,
     sentences: bool = False,
 ) -> AsyncIterator[bytes]:
-    """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""
+    """Yield up to `left` encoded events, one page at a time, starting with the page in `read`.
+
+    Raises StreamInterrupted if the replica fails during a listing, whose normal end would mean that it is complete.
+    """
     encode = encode_sse if sse else encode_ndjson
     replica = services.replica
     now = last_sent_s = services.monotonic_s()
@@ -312,8 +315,10 @@ async def stream_encoded_events(
         try:
             read = await replica.read(lambda state, after=after: read_event_page(state, after))  # type: ignore[misc]
         except ReplicaError as error:
-            # The response headers are already sent, so end the stream. The client can resume on another node from its
-            # last `seq`.
+            # The response headers are already sent, so the status cannot report the error. The client can resume on
+            # another node from its last `seq`.
+            if not follow:
+                raise StreamInterrupted(str(error)) from error
             if sse:
                 yield b": %b\n\n" % str(error).encode()
             return

@@ -12,10 +12,12 @@ from typing import Any
 import httpx
 import pytest
 
+from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.api.routes.events import PAGE
+from ringrift_cluster.api.routes.events import PAGE, EventPage
+from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
@@ -25,6 +27,7 @@ from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import Halted, ReadResult
 from statemachine.settings import codec as settings_codec
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -265,6 +268,33 @@ async def test_a_listing_of_several_pages_is_complete_when_the_node_leaves(
     assert len(events) > PAGE
     services.process.closing = lambda: True
     assert lines(await client.get("/events")) == events
+
+
+@pytest.mark.system
+def test_a_listing_that_the_replica_cannot_finish_breaks_off_and_is_resumed(
+    services: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add(replica, *(f"w{number}" for number in range(PAGE + 1)))
+    read_replica = replica.read
+    first_page_reads: list[object] = []
+
+    async def fail_after_a_full_page(*args: Any, **options: Any) -> ReadResult[Any]:
+        if first_page_reads:
+            first_page_reads.clear()
+            raise Halted("the digest differs at 17")
+        result = await read_replica(*args, **options)
+        if isinstance(result.value, EventPage) and len(result.value.events) == PAGE:
+            first_page_reads.append(result)
+        return result
+
+    monkeypatch.setattr(replica, "read", fail_after_a_full_page)
+    with serve_app(create_app(services)) as url, Client(url) as cluster:
+        for encoding in ("identity", "gzip"):
+            with pytest.raises(httpx.RemoteProtocolError):
+                httpx.get(f"{url}/events", headers={"accept-encoding": encoding}, trust_env=False)
+        assert httpx.get(f"{url}/events?follow=true", trust_env=False).status_code == 200
+        event_count = replica.machine.state.cluster.event_seq
+        assert [event.seq for event in cluster.events()] == list(range(1, event_count + 1))
 
 
 async def test_a_replica_that_stopped_is_a_problem_and_no_empty_stream(
