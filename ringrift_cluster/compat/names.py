@@ -16,9 +16,13 @@ FIELDS: dict[str, tuple[str, ...]] = {
     "peer_id": ("node_id", "peer"),
     "peer": ("node_id",),
     "agent_ids": ("players",),
+    "agents": ("players",),
     "participants": ("players",),
+    "games_per_match": ("games",),
     "games_per_pairing": ("games",),
 }
+#: A legacy field of work items that bypassed the former queue's backpressure. It is accepted and has no effect.
+IGNORED_WORK_FIELD = "force"
 #: Legacy names of work item parameters.
 PARAMETERS = {"engine_mode": "engine", "num_games": "games"}
 #: Legacy names of the counts in worker reports.

@@ -14,6 +14,7 @@ from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.compat.names import IGNORED_WORK_FIELD
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import View, param_to_string
@@ -44,15 +45,22 @@ def decode_submitted_work_items(raw: bytes) -> NewWork | list[NewWork]:
     try:
         return _decode_work_items(raw)
     except msgspec.ValidationError:
-        # Most requests have no units, so only a refused request takes the slower path through plain data.
+        # Most requests have no units or legacy fields, so only a refused request takes the slower path.
         document = msgspec.json.decode(raw)
         try:
-            converted = parse_units_in_work_items(document)
+            converted = parse_units_in_work_items(_drop_ignored_field(document))
         except ValueError as error:
             raise msgspec.ValidationError(str(error)) from None
         if converted == document:
             raise
     return _decode_work_items(msgspec.json.encode(converted))
+
+
+def _drop_ignored_field(document: object) -> object:
+    """Return a copy of a single item without the legacy field. The former route accepted no lists."""
+    if not isinstance(document, dict):
+        return document
+    return {name: value for name, value in document.items() if name != IGNORED_WORK_FIELD}
 
 
 def _decode_work_items(raw: bytes) -> NewWork | list[NewWork]:
@@ -68,7 +76,7 @@ def decode_legacy_selfplay_request(raw: bytes) -> NewWork:
     fields = msgspec.json.decode(raw, type=dict[str, object])
     fields = {"config" if name == "config_key" else name: value for name, value in fields.items() if value is not None}
     item_fields = {name: fields.pop(name) for name in NewWork.__struct_fields__ if name in fields}
-    fields.pop("force", None)
+    fields.pop(IGNORED_WORK_FIELD, None)
     return msgspec.convert({"params": fields, **item_fields, "work_type": "selfplay"}, NewWork)
 
 

@@ -20,6 +20,9 @@ REQUESTS: list[tuple[str, str, dict[str, Any] | None, int, str]] = [
     # the queue
     ("POST", "/work/add", {"work_type": "selfplay", "config_key": "hex8_2p"}, 200, '"config":"hex8_2p"'),
     ("POST", "/work/add", {"type": "export", "config": {"board_type": "hex8", "num_players": 2}}, 200, "hex8_2p"),
+    ("POST", "/work/add", {"work_type": "selfplay", "config": "hex8_2p", "force": True}, 200, '"config":"hex8_2p"'),
+    ("POST", "/work/add", {"force": False, "type": "export", "config_key": "hex8_2p"}, 200, '"config":"hex8_2p"'),
+    ("POST", "/work/add", {"force": True, "work_type": "export", "priorty": 1}, 400, "priorty"),
     ("POST", "/work/add", {"config_key": "hex8_2p"}, 400, '{"work_type":"selfplay"'),
     ("POST", "/selfplay/start", {"board_type": "hex8", "num_players": 2, "num_games": 500}, 200, "hex8_2p"),
     ("POST", "/dispatch_selfplay", {"config_key": "hex8_2p", "priority": 70, "force": True}, 200, '"priority":70'),
@@ -55,6 +58,13 @@ REQUESTS: list[tuple[str, str, dict[str, Any] | None, int, str]] = [
     ("POST", "/elo/sync", {}, 410, "POST /elo/match"),
     ("POST", "/elo/merge", {}, 410, "POST /elo/match"),
     ("POST", "/tournament/start", {"config_key": "hex8_2p", "agent_ids": ["champion", "random"]}, 200, "running"),
+    (
+        "POST",
+        "/tournament/start",
+        {"agents": ["champion", "random"], "games_per_match": 2, "board_type": "hex8"},
+        200,
+        "running",
+    ),
     ("POST", "/tournament/start", {}, 400, '{"config":"connect-four"'),
     ("GET", "/tournament/bracket", None, 404, "tournament"),
     ("POST", "/tournament/result", {}, 400, '{"'),
