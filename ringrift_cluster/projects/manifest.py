@@ -43,6 +43,8 @@ from statemachine.types import NAME, Needs
 FILE = "ringrift.toml"
 #: The required stages, unless a project has only [evaluation]. Tables with other names are preprocessing stages.
 STAGES = ("initial", "selfplay", "training", "evaluation")
+# The bounds of `GameConfig.players`.
+MIN_PLAYERS, MAX_PLAYERS = 2, 8
 #: The optional stages: `show` prints a game, and `play` lets a user play against a model.
 SHOW, PLAY = "show", "play"
 #: Placeholders that each stage receives in addition to the built-in ones. Preprocessing and training stages also
@@ -313,6 +315,12 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         raise BadProject(
             f"invalid config name {key!r}; use at most {MAX_KEY} letters, digits, - and _, as in connect-four"
         )
+    players = int(templates.parse_config_key(key).get("players", "2"))
+    if not MIN_PLAYERS <= players <= MAX_PLAYERS:
+        raise BadProject(
+            f"invalid config name {key!r}: its suffix sets the number of players to {players}, but a game must have "
+            f"{MIN_PLAYERS} to {MAX_PLAYERS} players; correct or remove the suffix"
+        )
     stages: dict[str, dict[str, Any]] = {}
     for stage in project.stages:
         stages[stage.name] = {"template": stage.template, "params": stage.params}
@@ -332,7 +340,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         "selfplay": {"stage": stages["selfplay"]},
         "training": {"stage": stages["training"]},
         "gate": {"stage": stages["evaluation"]},
-        "players": int(templates.parse_config_key(key).get("players", "2")),
+        "players": players,
         "steps": [{"name": name, "stage": stages[name]} for name in preprocessing],
         "after_training": [{"name": name, "stage": stages[name]} for name in later],
     }

@@ -44,6 +44,13 @@ def test_only_a_suffix_with_p_sets_the_number_of_players(tmp_path: Path, key: st
     assert manifest.build_game_config(load(tmp_path), key).players == players
 
 
+@pytest.mark.parametrize("key", ["puzzle_0p", "puzzle_1p", "party_9p"])
+def test_an_unsupported_number_of_players_is_an_error_in_the_config_name(tmp_path: Path, key: str) -> None:
+    with pytest.raises(BadProject, match=key) as raised:
+        manifest.build_game_config(load(tmp_path), key)
+    assert "loop" not in str(raised.value)
+
+
 #: Changes that both the parser and the schema reject, and the values that the parser's error must name.
 INVALID_VALUES = [
     (PARAMS, "params = { epochs = 3, sizes = [1] }", "training.params.sizes"),
