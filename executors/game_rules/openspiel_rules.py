@@ -61,10 +61,10 @@ def load(rules: str) -> Any:
     name = rules.partition("(")[0].strip()
     if name not in pyspiel.registered_names():
         similar = get_close_matches(name.lower(), list_supported_game_names(), 1)
-        hint = (
-            f"did you mean {similar[0]}?" if similar else f"supported games: {', '.join(list_supported_game_names())}."
-        )
-        raise UnsupportedGameError(f"OpenSpiel has no game named {name!r}; {hint} {python_games.MISSING_GAME_ADVICE}")
+        problem, advice = f"OpenSpiel has no game named {name!r}", python_games.MISSING_GAME_ADVICE
+        if similar:
+            raise UnsupportedGameError(f"{problem}; did you mean {similar[0]}? {advice}")
+        raise UnsupportedGameError(f"{problem}. {advice} Supported games: {', '.join(list_supported_game_names())}.")
     try:
         with _suppress_stderr():
             game = pyspiel.load_game(rules)

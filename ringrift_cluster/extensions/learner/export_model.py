@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -12,11 +13,14 @@ from typing import Annotated
 
 import msgspec
 
+from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.client import Client, Unauthorized
 from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.extensions.learner.record_converter import download_game_module, find_learned_game
 from ringrift_cluster.protocol.models import ModelQuery
 
 _EXPORT_PROGRAM = "executors.workloads.export"
@@ -54,6 +58,7 @@ def export_model(
     downloaded file needs no cluster.
     """
     with TemporaryDirectory(prefix="ringrift-export-") as folder:
+        variables: dict[str, str] = {}
         if not model and _is_path(config):
             source = Path(config).expanduser()
             name, stem = config, source.stem
@@ -63,8 +68,9 @@ def export_model(
             source = Path(folder, "model")
             name, stem = f"{config} g{row.generation}", f"{config}-g{row.generation}"
             call.client.download_output(row.digest, source)
+            variables = _fetch_game_variables(call.client, config, Path(folder))
         converted = Path(folder, "converted.onnx")
-        description = _convert_model(source, name, converted)
+        description = _convert_model(source, name, converted, variables)
         with open_download_destination(call, out, f"{stem}.onnx") as file:
             if file.exists() and file.samefile(source):
                 raise fail(f"{file} is the model itself; choose another --out.", EXIT_USAGE)
@@ -79,12 +85,30 @@ def _is_path(word: str) -> bool:
     return bool(_PATH.fullmatch(word)) or (("." in word or "/" in word) and Path(word).is_file())
 
 
-def _convert_model(source: Path, name: str, target: Path) -> str:
+def _fetch_game_variables(client: Client, config: str, folder: Path) -> dict[str, str]:
+    """Download a user's game to `folder`, unless the user chose a local copy. Return the variables that select it."""
+    if os.environ.get(MODULE_VARIABLE):
+        return {}
+    learned = find_learned_game(client, config)
+    if learned is None or not learned.project:
+        return {}
+    try:
+        return {MODULE_VARIABLE: str(download_game_module(client, learned.project, folder))}
+    except Unauthorized:
+        raise fail(
+            f"cannot export a model of {config}, because this token may not download the game's code; "
+            f"use an admin token, or set {MODULE_VARIABLE} to your copy of the game's file.",
+            EXIT_REFUSED,
+        ) from None
+
+
+def _convert_model(source: Path, name: str, target: Path, variables: dict[str, str]) -> str:
     """Write the ONNX file and return its description. Exit if the model cannot be exported."""
     if source.is_dir():
         raise fail(_explain_failure(name, "A directory is not a model in the built-in format."), EXIT_USAGE)
     command = [sys.executable, "-P", "-m", _EXPORT_PROGRAM, "--", str(source), str(target)]
-    process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    env = {**os.environ, **variables}
+    process = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if process.returncode:
         last_line = process.stderr.strip().rpartition("\n")[2] or f"The program ended with code {process.returncode}."
         raise fail(_explain_failure(name, last_line.replace(f" {source} ", " ")), EXIT_USAGE)

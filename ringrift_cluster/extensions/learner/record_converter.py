@@ -117,10 +117,15 @@ def open_converter(client: Client, learned: LearnedGame) -> Iterator[Converter]:
     with TemporaryDirectory(prefix="ringrift-games-") as name:
         folder, variables = Path(name), {}
         if learned.project:
-            versions = msgspec.json.decode(client.setting(f"project/{learned.project}").value, type=ProjectVersions)
-            client.download(versions.selected, folder / "game.tar.gz")
-            try:
-                variables[MODULE_VARIABLE] = str(unpack_game_module(folder / "game.tar.gz", folder / "game"))
-            except BadProject as error:
-                raise fail(f"cannot unpack the game of project {learned.project}: {error}.", EXIT_USAGE) from None
+            variables[MODULE_VARIABLE] = str(download_game_module(client, learned.project, folder))
         yield Converter(learned.game, folder, variables)
+
+
+def download_game_module(client: Client, project: str, folder: Path) -> Path:
+    """Unpack the current version of a user's game in `folder`, and return its path. Exit if it cannot be unpacked."""
+    versions = msgspec.json.decode(client.setting(f"project/{project}").value, type=ProjectVersions)
+    client.download(versions.selected, folder / "game.tar.gz")
+    try:
+        return unpack_game_module(folder / "game.tar.gz", folder / "game")
+    except BadProject as error:
+        raise fail(f"cannot unpack the game of project {project}: {error}.", EXIT_USAGE) from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +36,10 @@ def test_a_model_of_the_cluster_is_exported(cli: Any, voter: FakeVoter) -> None:
 def test_a_downloaded_file_is_exported_without_a_cluster_and_never_replaced(cli: Any, voter: FakeVoter) -> None:
     write_random_model(Path("best.pt"), "unknown-config", "tic_tac_toe")
     content = Path("best.pt").read_bytes()
-    assert mentions(cli("models", "export", "best.pt", "--api", "no-address:x"), "best.onnx policy value")
+    with socket.socket() as refusing_socket:
+        refusing_socket.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{refusing_socket.getsockname()[1]}"
+        assert mentions(cli("models", "export", "best.pt", "--api", address), "best.onnx policy value")
     onnx.checker.check_model("best.onnx")
     assert "best.pt" in cli("models", "export", "best.pt", "--out", "./best.pt", code=2)
     assert Path("best.pt").read_bytes() == content

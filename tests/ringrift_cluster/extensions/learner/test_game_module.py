@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +14,7 @@ from typing import Any
 import pyspiel
 import pytest
 
+from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
@@ -105,6 +109,28 @@ def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     assert cluster.create("dom", EXAMPLE)["module"]["project"] == "dom-2"
     cluster.run("configs", "delete", "dom", "--yes", "--stop")
     assert cluster.create("dom", EXAMPLE)["module"]["project"] == "dom-2"
+
+
+@LONG
+def test_a_model_is_exported_with_the_game_that_the_cluster_stores(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    model, exported = tmp_path / "net.pt", tmp_path / "net.onnx"
+    # Another process writes the model, because a game cannot be unregistered from this process.
+    script = (
+        "import pathlib, sys; from tests.support.model_files import write_random_model; "
+        "write_random_model(pathlib.Path(sys.argv[1]), *sys.argv[2:])"
+    )
+    env = {**os.environ, MODULE_VARIABLE: str(EXAMPLE)}
+    subprocess.run([sys.executable, "-c", script, model, "dom", RULES], env=env, cwd=EXAMPLE.parents[2], check=True)
+    cluster.create("dom", EXAMPLE)
+    cluster.run("models", "add", "dom", model)
+    export_words = ("models", "export", "dom", "g1", "--out", exported)
+
+    assert cluster.run(*export_words)["size_bytes"] == exported.stat().st_size
+    assert MODULE_VARIABLE in cluster.run(*export_words, token="submit", code=EXIT_REFUSED)
+    monkeypatch.setenv(MODULE_VARIABLE, str(EXAMPLE))
+    cluster.run(*export_words, token="submit")
 
 
 @LONG
