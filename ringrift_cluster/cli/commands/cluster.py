@@ -1,13 +1,10 @@
-"""Cluster-wide commands: leadership, pausing, node restarts and the feature level."""
+"""Cluster-wide commands: leadership, pausing and the feature level."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Annotated
 
-import click
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext
@@ -15,8 +12,6 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client import Client
-from ringrift_cluster.protocol.admin import ShuttingDown
 from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transferred
 
@@ -49,53 +44,6 @@ def _format_current_leader(value: Leader) -> Iterable[Printable]:
         yield f"{value.node_id} knows of no leader in term {value.term}; see `ringrift-node cluster voters list`"
     else:
         yield f"{value.leader_id} is the leader in term {value.term}, at {value.address or '?'}"
-
-
-NodeId = Annotated[
-    str | None,
-    Argument(help="The node ID. Default: the node at --api, after confirmation in a terminal.", names="node"),
-]
-LogReason = Annotated[str, Option(help="Reason to record in the node log.")]
-
-
-def shut_down_node(
-    call: CliContext,
-    node_id: NodeId = None,
-    reason: LogReason = "",
-    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Also stop the node's jobs.")] = False,
-) -> None:
-    """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given."""
-    with _disable_failover_if_node_omitted(call, node_id).connect() as client:
-        node_id = node_id or _confirm_target_node(call, client, "stop")
-        stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
-        call.emit(stopping, _format_shutdown_result)
-
-
-def restart_node(call: CliContext, node_id: NodeId = None, reason: LogReason = "") -> None:
-    """Restart a node process without stopping its jobs. The node starts the release installed on its machine."""
-    with _disable_failover_if_node_omitted(call, node_id).connect() as client:
-        node_id = node_id or _confirm_target_node(call, client, "restart")
-        call.emit(client.restart(reason=reason, node_id=node_id), _format_shutdown_result)
-
-
-def _disable_failover_if_node_omitted(call: CliContext, node_id: str | None) -> CliContext:
-    """Disable failover if no node ID is given, because the request then targets the node at the first address."""
-    return call if node_id else replace(call, api=call.api.split(",")[0])
-
-
-def _confirm_target_node(call: CliContext, client: Client, action: str) -> str | None:
-    """Ask the user to confirm the node at --api, and return its ID. Return None in scripts and for the only node."""
-    if call.as_json or not sys.stdin.isatty() or client.status().total_peers == 1:
-        return None
-    target = client.raft_state()
-    click.confirm(
-        f"No node was specified. {action.capitalize()} {target.node_id} ({target.role})?", abort=True, err=True
-    )
-    return target.node_id
-
-
-def _format_shutdown_result(value: ShuttingDown) -> Iterable[Printable]:
-    yield f"{value.node_id}: {value.detail}"
 
 
 def list_reverse_tunnels(call: CliContext) -> None:

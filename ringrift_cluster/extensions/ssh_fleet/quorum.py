@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from ringrift_cluster.extensions.ssh_fleet.runner import run_on_machines
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineConnection, MachineFailed
+from ringrift_cluster.protocol.quorum import (
+    POLL_INTERVAL_S,
+    QUORUM_WAIT_S,
+    UP_TO_DATE_STATE,
+    explain_why_restart_is_unsafe,
+    explain_why_stop_is_unsafe,
+    list_confirmed_voter_states,
+    list_voter_states,
+)
 from ringrift_cluster.protocol.voters import VoterList
 
-#: The state of a voter that has all committed entries.
-UP_TO_DATE_STATE = "voter"
-#: The role of a node that is still being added, and does not count toward the quorum yet.
-JOINING_ROLE = "-"
 #: A cluster that has had no leader for this long has lost its quorum, rather than being in an election.
 ELECTION_WAIT_S = 10.0
-#: How long a restart or a stop waits for the other voters to be up to date.
-QUORUM_WAIT_S = 10.0
-POLL_INTERVAL_S = 0.25
 
 UNCONFIRMED_QUORUM = (
     "the cluster has a leader, but this machine cannot reach it to check the other voters; check --api and the token"
@@ -33,33 +35,6 @@ UNCONFIRMED_QUORUM = (
 
 class VoterRestartRefused(MachineFailed):
     """A voter keeps running, because its restart would take away the quorum."""
-
-
-def explain_why_stop_is_unsafe(nodes: Collection[str], states: Mapping[str, str]) -> str:
-    """Return why the cluster cannot do without `nodes`, or an empty string. `states` has the state of every voter."""
-    others = {name: state for name, state in states.items() if name not in nodes}
-    lagging = [name for name, state in others.items() if state != UP_TO_DATE_STATE]
-    remaining_count, majority = len(others) - len(lagging), len(states) // 2 + 1
-    if remaining_count >= majority:
-        return ""
-    cause = f" (not up to date: {', '.join(lagging)})" if lagging else ""
-    return f"only {remaining_count} of {len(states)} voters would remain{cause}, and the quorum is {majority}"
-
-
-def explain_why_restart_is_unsafe(voter: str, states: Mapping[str, str]) -> str:
-    """Return why a voter must not be restarted now, or an empty string.
-
-    With only one or two voters, every restart interrupts the quorum. The restart is then allowed if every other voter
-    is up to date, and writes wait until the restart has finished.
-    """
-    if len(states) <= 2 and all(state == UP_TO_DATE_STATE for name, state in states.items() if name != voter):
-        return ""
-    return explain_why_stop_is_unsafe([voter], states)
-
-
-def list_voter_states(voters: VoterList) -> dict[str, str]:
-    """Return the state of each voter that counts toward the quorum."""
-    return {row.node_id: row.state for row in voters.voters if row.role != JOINING_ROLE}
 
 
 @dataclass
@@ -186,10 +161,7 @@ class QuorumGuard:
             voters = await self.fetch_voters()
             obstacle = UNCONFIRMED_QUORUM
             if voters is not None and voters.leader_id is not None:
-                states = list_voter_states(voters)
-                # The leader notices a failure only after a timeout, so a voter must have responded during this check.
-                unconfirmed = [row.node_id for row in voters.voters if row.silent_ms > elapsed_s * 1000]
-                obstacle = explain_obstacle({name: "" if name in unconfirmed else states[name] for name in states})
+                obstacle = explain_obstacle(list_confirmed_voter_states(voters, elapsed_s))
             if not obstacle or elapsed_s >= wait_s:
                 return obstacle
             await asyncio.sleep(POLL_INTERVAL_S)  # The voters do not announce that they have caught up.

@@ -11,11 +11,12 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.extensions.ssh_fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_until_node_ready
-from ringrift_cluster.extensions.ssh_fleet.quorum import UP_TO_DATE_STATE, QuorumGuard, VoterRestartRefused
+from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard, VoterRestartRefused
 from ringrift_cluster.extensions.ssh_fleet.runner import run_on_machines
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineConnection, MachineFailed
 from ringrift_cluster.extensions.ssh_fleet.update_order import RolloutOrder
 from ringrift_cluster.fleet.wheel import Wheel
+from ringrift_cluster.protocol.quorum import UP_TO_DATE_STATE
 from ringrift_cluster.protocol.voters import VoterList
 
 T = TypeVar("T")

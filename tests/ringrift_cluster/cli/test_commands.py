@@ -88,7 +88,7 @@ CALLS: dict[tuple[str, ...], list[str]] = {
     ("pause",): ["--reason", "power work"],
     ("resume",): [],
     ("feature-level",): [],
-    ("shutdown",): [],
+    ("shutdown",): ["--force"],
     ("events",): [],
     ("history",): [],
     ("jobs",): ["--ended"],
@@ -388,6 +388,7 @@ def test_command_without_a_node_argument_asks_for_confirmation(
     told: list[str] = []
     monkeypatch.setattr(server[0].process, "shutdown", lambda _: told.append(command))
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
+    monkeypatch.setattr("ringrift_cluster.cli.commands.node_shutdown._identify_voter", lambda *_: None)
     cli(command)  # The cluster has no other node that could be meant.
     assert told.pop() == command
     server[0].replica.commit_commands(

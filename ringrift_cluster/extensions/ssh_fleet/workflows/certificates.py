@@ -11,7 +11,6 @@ from executors.text.plurals import format_count
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.extensions.ssh_fleet.machines import select_named_or_all_machines
-from ringrift_cluster.extensions.ssh_fleet.quorum import UP_TO_DATE_STATE, explain_why_stop_is_unsafe, list_voter_states
 from ringrift_cluster.extensions.ssh_fleet.runner import FleetReporter, MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed, SshMachineConnection
 from ringrift_cluster.fleet.certificate_files import (
@@ -26,6 +25,7 @@ from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.on_machine import REVOCATION_LIST
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
+from ringrift_cluster.protocol.quorum import UP_TO_DATE_STATE, explain_why_stop_is_unsafe, list_voter_states
 from ringrift_cluster.security.certs import (
     LOOPBACK_HOSTS,
     CertificateError,

@@ -28,7 +28,7 @@ from ringrift_cluster.extensions.ssh_fleet.machines import (
     list_managed_machines,
     resolve_machine_arguments,
 )
-from ringrift_cluster.extensions.ssh_fleet.quorum import ELECTION_WAIT_S, UP_TO_DATE_STATE
+from ringrift_cluster.extensions.ssh_fleet.quorum import ELECTION_WAIT_S
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed, build_ssh_target
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import (
@@ -52,6 +52,7 @@ from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbort
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.protocol.fleet import Fleet
+from ringrift_cluster.protocol.quorum import UP_TO_DATE_STATE
 from ringrift_cluster.protocol.voters import VoterList
 from ringrift_cluster.security.certs import KeyPair
 
