@@ -10,7 +10,7 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.core.context import CliContext, fail
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable

@@ -59,8 +59,8 @@ def test_a_voter_that_the_quorum_needs_stops_only_with_force(
     monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", 0.0)
     monkeypatch.setattr(Client, "voters", lambda client: voters)
     if command in refused_commands:
-        cli("nodes", command, "a", code=EXIT_REFUSED)
-        cli("nodes", command, code=EXIT_REFUSED)
+        assert "--force" in cli("nodes", command, "a", code=EXIT_REFUSED)
+        assert "--force" in cli("nodes", command, code=EXIT_REFUSED)
         assert not requests
     cli("nodes", command, "a", *["--force"] * (command in refused_commands))
     assert len(requests) == 1
