@@ -144,8 +144,6 @@ class JobRunner:
         self.started_at_s = 0.0
         self.stop_requests = JobStopRequests()
         self.restarts = LocalRestartState()
-        #: Whether an internal error of the agent has been reported as this job's failure.
-        self.fault_reported = False
         #: Error class of the job's failure, or empty if the job did not fail.
         self.error_class = ""
         #: Whether the job failed with a CUDA error that a faulty GPU could have caused.
@@ -265,6 +263,18 @@ class JobRunner:
             self.resources.driver.force_kill(self.folder.path, self.process)
         else:
             self.resources.driver.request_job_kill(self.folder.path, self.process)
+
+    async def kill_and_wait_for_processes(self) -> None:
+        """Kill the shim and the job's processes, and wait until they have exited."""
+        driver = self.resources.driver
+        self.kill()
+        # An error may have interrupted a start or restart before the shim's identity was recorded.
+        unknown_shim = ProcessIdentity(self.resources.boot_id, pid=0, ticks=0)
+        shim = await driver.find_running_shim(self.folder.path, unknown_shim) or self.process
+        if shim is not None:
+            await driver.kill_shim_and_job(self.folder.path, shim)
+        elif self.started_at_s:
+            await driver.kill_leftover_processes(self.folder.path)
 
     def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""

@@ -18,6 +18,7 @@ from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import suppress_state_db_errors
+from executors.backoff import Backoff
 from executors.engines.version_players import extract_code_version_prefix
 from executors.jobs.model_inputs import TREE_BY_INPUT
 from executors.results.outcome import Failure
@@ -124,16 +125,30 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         if task.cancelled() or task.exception() is None or self._halt.is_set():
             return
         log.error("event=job_fault job=%s", runner.job.job, exc_info=task.exception())
-        runner.kill()
-        if not runner.fault_reported:
-            runner.fault_reported = True
-            fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
-            self._start_runner_task(
-                runner,
-                runner.report_result_and_clean_up(
-                    fault.build_fail_job_command(runner.job, self.resources.clock.wall_ms())
-                ),
-            )
+        fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
+        runner.phase = LocalJobPhase.ENDED
+        self._start_runner_task(runner, self._fail_job_after_fault(runner, fault))
+
+    async def _fail_job_after_fault(self, runner: JobRunner, fault: Failure) -> None:
+        """Kill a job's processes and report its failure. Retry each step that raises another unexpected exception."""
+        pauses = Backoff(0.1, 60.0).retry_delays()
+        are_processes_killed = False
+        while True:
+            try:
+                # The report requeues the work item, whose next job must not run beside this job.
+                if not are_processes_killed:
+                    await runner.kill_and_wait_for_processes()
+                    are_processes_killed = True
+                command = fault.build_fail_job_command(runner.job, self.resources.clock.wall_ms())
+                await runner.report_result_and_clean_up(command)
+                return
+            except Exception:
+                log.exception("event=job_fault job=%s", runner.job.job)
+            await asyncio.sleep(next(pauses))
+            if are_processes_killed and runner.key not in self.assigned:
+                # Only the cleanup remains, which must not block the item. The job directory expires like any other.
+                runner.phase = LocalJobPhase.REPORTED
+                return
 
     def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
         """Remove the runners of jobs that the cluster state shows as finished."""
