@@ -11,7 +11,7 @@ import os
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Literal
 
@@ -33,6 +33,10 @@ MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
 #: Number of bytes to resend if a shim of release 0.5.0 or earlier has truncated a log between two requests.
 REPEAT_BYTES = 64 * 1024
+#: The unit of `st_blocks`, regardless of the file system's block size.
+STAT_BLOCK_BYTES = 512
+#: A job directory that changed within this time is measured again, because its cleanup may still be in progress.
+RECENT_CHANGE_S = 300.0
 
 
 class JobLogsNotFound(Exception):  # noqa: N818
@@ -47,6 +51,8 @@ class JobLogReader:
         self._jobs = data_dir / "jobs"
         #: Contains one directory for each SSH host that this node manages.
         self._hosts = data_dir / "hosts"
+        #: The disk usage of finished jobs in bytes, by the name and modification time of the job directory.
+        self._disk_usage_cache: dict[tuple[str, float], int] = {}
 
     def find_job_directory(self, job: str) -> Path:
         """Return the job's latest directory, by fencing token and then restart number. Raises JobLogsNotFound."""
@@ -109,19 +115,23 @@ class JobLogReader:
             await asyncio.sleep(poll_s)
 
     def delete_old_job_directories(self, keep: Collection[Path], max_age_s: float, max_bytes: int) -> list[Path]:
-        """Delete expired job directories, then the oldest remaining directories until the total fits in `max_bytes`.
+        """Delete expired job directories, then the oldest remaining ones until their disk usage fits in `max_bytes`.
 
         Return the deleted directories. `keep` lists the directories of active jobs. This call blocks.
         """
         if not self._jobs.is_dir():
             return []
         active_names = {path.name for path in keep}
+        finished_directories = [
+            entry
+            for entry in self._jobs.iterdir()
+            if entry.name not in active_names and entry.is_dir() and not entry.is_symlink()
+        ]
         candidates = []
-        for entry in self._jobs.iterdir():
-            if entry.name not in active_names and entry.is_dir() and not entry.is_symlink():
-                exit_file = entry / "exit.json"
-                mtime = (exit_file if exit_file.exists() else entry).stat().st_mtime
-                candidates.append((mtime, entry, _measure_directory_size(entry)))
+        for entry, size in self._measure_finished_directories(finished_directories).items():
+            exit_file = entry / "exit.json"
+            mtime = (exit_file if exit_file.exists() else entry).stat().st_mtime
+            candidates.append((mtime, entry, size))
         candidates.sort(key=lambda item: item[0])
         total, now, deleted = sum(size for _, _, size in candidates), time.time(), []
         for mtime, entry, size in candidates:
@@ -130,6 +140,22 @@ class JobLogReader:
                 deleted.append(entry)
                 total -= size
         return deleted
+
+    def _measure_finished_directories(self, directories: Collection[Path]) -> dict[Path, int]:
+        """Return the disk usage of each directory in bytes, and keep only these directories in the cache."""
+        usage_by_directory = {}
+        new_cache = {}
+        for directory in directories:
+            modified_at_s = directory.stat().st_mtime
+            cache_key = (directory.name, modified_at_s)
+            usage_bytes = self._disk_usage_cache.get(cache_key)
+            if usage_bytes is None:
+                usage_bytes = _measure_disk_usage(directory)
+            if time.time() - modified_at_s > RECENT_CHANGE_S:
+                new_cache[cache_key] = usage_bytes
+            usage_by_directory[directory] = usage_bytes
+        self._disk_usage_cache = new_cache
+        return usage_by_directory
 
 
 class LogFollower:
@@ -218,12 +244,12 @@ def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:
         yield from _read_chunks(log, log.start)
 
 
-def _measure_directory_size(folder: Path) -> int:
-    total = 0
+def _measure_disk_usage(folder: Path) -> int:
+    """Return the bytes in the disk blocks of a directory tree. Most files of a job are much smaller than a block."""
+    block_count = 0
     for root, _, files in os.walk(folder):
-        for name in files:
-            try:
-                total += (Path(root) / name).lstat().st_size
-            except OSError:
-                continue
-    return total
+        directory = Path(root)
+        for path in (directory, *(directory / name for name in files)):
+            with suppress(OSError):
+                block_count += path.lstat().st_blocks
+    return block_count * STAT_BLOCK_BYTES

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -85,15 +86,83 @@ def test_following_shows_everything_until_the_attempt_has_ended(tmp_path: Path) 
     assert asyncio.run(asyncio.wait_for(go(), 10)) == b"one\ntwo\nthree\n"
 
 
+LARGE_BYTES, LIMIT_BYTES = 400_000, 200_000
+
+
+def write_large_file(path: Path) -> None:
+    """Write data that occupies its size on a file system with compression too."""
+    with path.open("wb") as file:
+        file.write(os.urandom(LARGE_BYTES))
+        file.flush()
+        os.fsync(file.fileno())
+
+
 def test_old_folders_go_first_and_kept_ones_stay(tmp_path: Path) -> None:
     now = tmp_path.stat().st_mtime
     old = folder(tmp_path, "old-1", "x" * 10, ended_s=now - 1000)
-    big = folder(tmp_path, "big-2", "x" * 5000, ended_s=now - 50)
+    big = folder(tmp_path, "big-2", ended_s=now - 50)
     new = folder(tmp_path, "new-3", "x" * 10, ended_s=now - 10)
-    live = folder(tmp_path, "live-4", "x" * 9000, ended_s=now - 5000)
-    assert JobLogReader(tmp_path).delete_old_job_directories([live], max_age_s=500, max_bytes=2000) == [old, big]
+    live = folder(tmp_path, "live-4", ended_s=now - 5000)
+    write_large_file(big / "stdout.log")
+    write_large_file(live / "stdout.log")
+    assert JobLogReader(tmp_path).delete_old_job_directories([live], 500, LIMIT_BYTES) == [old, big]
     assert new.exists()
     assert live.exists()
+
+
+def test_the_limit_counts_disk_blocks_instead_of_file_sizes(tmp_path: Path) -> None:
+    directory = folder(tmp_path, "a-1")
+    os.truncate(directory / "stdout.log", 100 * LIMIT_BYTES)
+    reader = JobLogReader(tmp_path)
+    assert reader.delete_old_job_directories([], 500, LIMIT_BYTES) == []
+    for number in range(100):
+        (directory / f"small-{number}").write_text("x" * 300)
+    (directory / "stdout.log").unlink()
+    assert reader.delete_old_job_directories([], 500, max_bytes=40_000) == [directory]
+
+
+def test_links_and_plain_files_are_neither_counted_nor_deleted(tmp_path: Path) -> None:
+    outside = tmp_path / "outside"
+    outside.mkdir()
+    write_large_file(outside / "model")
+    directory = folder(tmp_path, "a-1")
+    (directory / "checkpoint").symlink_to(outside)
+    (directory / "model").symlink_to(outside / "model")
+    (tmp_path / "jobs/link-2").symlink_to(outside)
+    write_large_file(tmp_path / "jobs/file-3")
+    reader = JobLogReader(tmp_path)
+    assert reader.delete_old_job_directories([], 500, LIMIT_BYTES) == []
+    assert reader.delete_old_job_directories([], max_age_s=-1, max_bytes=0) == [directory]
+    assert (outside / "model").exists()
+
+
+def test_an_unchanged_directory_is_measured_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = folder(tmp_path, "a-1", ended_s=tmp_path.stat().st_mtime)
+    write_large_file(directory / "stdout.log")
+    os.utime(directory, (1, 1))
+    walk = Mock(wraps=os.walk)
+    monkeypatch.setattr(os, "walk", walk)
+    reader = JobLogReader(tmp_path)
+    for _ in range(3):
+        assert reader.delete_old_job_directories([], 500, 2 * LARGE_BYTES) == []
+    assert walk.call_count == 1
+    assert reader.delete_old_job_directories([], 500, LIMIT_BYTES) == [directory]
+
+
+@pytest.mark.parametrize("condition", ["modified", "recent", "active again"])
+def test_an_outdated_size_deletes_no_directory(tmp_path: Path, condition: str) -> None:
+    directory = folder(tmp_path, "a-1", ended_s=tmp_path.stat().st_mtime)
+    write_large_file(directory / "stdout.log")
+    if condition != "recent":
+        os.utime(directory, (1, 1))
+    reader = JobLogReader(tmp_path)
+    assert reader.delete_old_job_directories([], 500, 2 * LARGE_BYTES) == []
+    os.truncate(directory / "stdout.log", 0)
+    if condition == "modified":
+        os.utime(directory, (2, 2))
+    if condition == "active again":
+        assert reader.delete_old_job_directories([directory], 500, max_bytes=0) == []
+    assert reader.delete_old_job_directories([], 500, LIMIT_BYTES) == []
 
 
 def test_log_truncated_while_unread_repeats_only_its_tail(tmp_path: Path) -> None:
