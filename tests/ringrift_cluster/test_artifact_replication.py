@@ -142,8 +142,10 @@ def test_unreachable_node_uploads_its_files_to_a_storage_node(tmp_path: Path) ->
 
 
 def test_a_failed_fetch_is_reported_only_if_the_unreachable_holder_does_not_push(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level("INFO")
+
     async def go(made: StorageSite) -> None:
         made.set_artifact_rules(RULES % 60_000)
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
@@ -152,9 +154,11 @@ def test_a_failed_fetch_is_reported_only_if_the_unreachable_holder_does_not_push
         await storage.storage.replicator.replicate_next_batch(rules, push_immediately=False)
         assert storage.transfers.backoff.remaining_backoff_s("hidden") > 0
         assert storage.storage.status().last_error == ""
+        assert "event=copy_waits" not in caplog.text
 
         monkeypatch.setattr("executors.agent.artifacts.replication.PUSH_GRACE_S", 0.0)
         await storage.storage.replicator.replicate_next_batch(rules, push_immediately=False)
+        assert f"event=copy_waits digest={digest}" in caplog.text
         assert digest in storage.storage.status().last_error
 
     run(tmp_path, go)

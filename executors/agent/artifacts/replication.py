@@ -435,9 +435,12 @@ class ArtifactReplicator:
             )
         except (BlobError, NoRoom) as error:
             is_holder_unreachable = isinstance(error, FetchFailed) and error.unreachable
-            if not is_holder_unreachable or self._measure_unreachable_seconds(copy) >= PUSH_GRACE_S:
+            # A holder that accepts no connections pushes each of its files, so this failure is routine at first.
+            is_push_expected = is_holder_unreachable and self._measure_unreachable_seconds(copy) < PUSH_GRACE_S
+            if not is_push_expected:
                 self._fail(str(error))
-            log.info("event=copy_waits digest=%s error=%s", copy.digest, error)
+            log_level = logging.DEBUG if is_push_expected else logging.INFO
+            log.log(log_level, "event=copy_waits digest=%s error=%s", copy.digest, error)
             return False
         self.copied += 1
         return True
