@@ -90,7 +90,10 @@ def classify_job_outcome(
         )
     if ended is None:
         if stop_cause:
-            return Failure("stopped", "the job was asked to stop; its shim was killed before recording an exit code")
+            # The stop signal ends a shim that has not installed its signal handlers, and thus has started no program.
+            return Failure(
+                "stopped", "the job was asked to stop and has no exit code; its program had not started, or was killed"
+            )
         return Failure("infrastructure", "another process killed the job's shim, so the job was terminated")
     succeeded = has_exited_successfully(ended, template)
     failure = classify_failed_exit(ended, template, stderr, stdout, notice)

@@ -50,6 +50,18 @@ def test_a_stop_is_sigterm_first_and_the_program_may_end_well(keep: Keep) -> Non
     assert (record.code, record.signal, record.cause) == (0, 0, "stop")
 
 
+def test_a_shim_that_is_stopped_as_it_starts_records_the_stop_or_starts_no_program(keep: Keep) -> None:
+    kept = keep(WAIT)
+    assert process_control.request_graceful_stop(kept.identity, BOOT)
+    asyncio.run(shim_client.wait_for_shim_exit(kept.identity, BOOT))
+    record = shim_client.read_exit_record(kept.folder)
+    if record is None:
+        assert not (kept.folder / "pids.json").exists()
+    else:
+        assert record.cause == "stop"
+    assert not job_processes.find_job_pids(str(kept.folder))
+
+
 def test_a_program_that_ignores_sigterm_is_killed_after_its_grace(keep: Keep) -> None:
     kept = keep(
         "import signal, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); time.sleep(60)", grace_s=0.3
