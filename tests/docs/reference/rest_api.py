@@ -30,10 +30,15 @@ def _query_rows(operation: Schema) -> Iterator[Row]:
             yield code(parameter["name"]), kind, default, description
 
 
+def _join_alternatives(descriptions: list[str]) -> str:
+    later_descriptions = [text[0].lower() + text[1:] for text in descriptions[1:]]
+    return " Alternatively, ".join([*descriptions[:1], *later_descriptions])
+
+
 def _describe_json(schema: Schema) -> str:
     """Name the type of a JSON body, or describe a body that has no named type."""
     if "anyOf" in schema:
-        return " Alternatively: ".join(map(_describe_json, schema["anyOf"]))
+        return _join_alternatives([_describe_json(alternative) for alternative in schema["anyOf"]])
     if "$ref" in schema:
         return f"{code(type_name(schema))}."
     return escape(schema.get("description", f"A JSON {type_name(schema)}."))
@@ -47,7 +52,7 @@ def _describe_content(content: Schema) -> str:
         else:
             description = escape(media["schema"].get("description", "Binary data."))
             descriptions.append(f"{description} The media type is {code(media_type)}.")
-    return " Alternatively: ".join(descriptions)
+    return _join_alternatives(descriptions)
 
 
 def _operation_blocks(title: str, operation: Schema, common: list[Row]) -> Iterator[str]:
