@@ -23,6 +23,7 @@ MISSING_GAME_ADVICE = (
     f"For your own game, add --module FILE to `configs create`, or set {MODULE_VARIABLE}=FILE for other programs."
 )
 _REGISTRATION = re.compile(rb"(?:^|\r)[^#\r\n]*\bregister_game\b", re.MULTILINE)
+_IMPORT = re.compile(rb"^[ \t]*(?:from|import)\b", re.MULTILINE)
 _TEST_FILE = re.compile(r"test_.*|.*_test")
 
 
@@ -76,6 +77,10 @@ def find_game_file(directory: Path, rules: str) -> Path:
     for candidates in (list(sources), same_name, not_tests, with_name):
         if len(candidates) == 1:
             return candidates[0]
+    # A package with several games usually registers all of them when it is imported.
+    package_file = Path(os.path.commonpath(list(sources)), "__init__.py")
+    if package_file.is_file() and _IMPORT.search(package_file.read_bytes()):
+        return package_file
     listed = ", ".join(str(file.relative_to(directory)) for file in sources)
     raise GameModuleError(
         f"several files call register_game: {listed}; name exactly one of them after the game, or remove the others"

@@ -54,6 +54,8 @@ def _run_check_process(mode: str, tree: Path, rules: str, hash_seed: int) -> Gam
 
 def _explain_missing_file(error: str, module: Path, tree: Path) -> str:
     """Return advice for an error about a module or a data file that the nodes would not have, or an empty string."""
+    if module.name == "__init__.py" and re.search("ModuleNotFoundError|ImportError", error):
+        return f"; only this file is uploaded, so specify the package's directory {module.parent} instead"
     if "relative import" in error:
         return "; specify a directory that contains an __init__.py"
     match = re.search(r"(ModuleNotFoundError|FileNotFoundError): (.*)", error)
