@@ -70,6 +70,14 @@ async def guard_against_cloned_data_directory(resources: NodeResources) -> None:
     recorded, actual = await resources.run_in_disk_pool(_read_recorded_and_actual_data_dir, record)
     if recorded == actual:
         return
+    if recorded:
+        # Meanwhile the cluster shows only the original node's last report, which does not explain the wait.
+        log.warning(
+            "event=data_dir_copied data_dir=%s detail=%s",
+            resources.data_dir,
+            "the data directory was copied or moved, so this node starts no jobs until the cluster has missed the "
+            "original node's heartbeats for timing.suspect_after_ms; keep the original node stopped",
+        )
     if recorded or resources.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
         await wait_until_node_id_is_free(resources)
     await resources.run_in_disk_pool(record.write_bytes, actual)

@@ -22,7 +22,9 @@ from tests.support.waiting import wait_until_async
 
 
 @pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
-async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path: Path, boot_id: str) -> None:
+async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(
+    tmp_path: Path, boot_id: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async with run_agent_node(tmp_path / "original") as original:
         job = await original.start_program(WAIT)
         await wait_until_async(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
@@ -40,6 +42,9 @@ async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path:
         assert original.cluster.state.peers["n1"].incarnation == incarnation
         assert original.cluster.state.jobs[job.job].actual is Actual.RUNNING
         assert not original.task.done()
+    warnings = [message for message in caplog.messages if "event=data_dir_copied" in message]
+    assert len(warnings) == (0 if boot_id else 1)
+    assert all(str(tmp_path / "clone") in warning for warning in warnings)
 
 
 class Failover(MemoryCluster):
