@@ -15,7 +15,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import make_outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
@@ -24,6 +24,10 @@ from statemachine.types import Scope
 app = Group(help="Manage API tokens. Requires an admin token or the root token.")
 
 NO_TOKENS = "no tokens; create one with `ringrift-node cluster tokens add NAME`"
+NO_AUTHENTICATION = (
+    "this cluster does not require tokens, so every caller is an administrator, whatever the scope of its token. "
+    "To enforce scopes, restart every node with --auth-token-file."
+)
 
 
 @app.command("add")
@@ -48,11 +52,13 @@ def create_token(
 ) -> None:
     """Create a token and show its secret once."""
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
+    if str(out) == "-":
+        raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
+    if not call.client.token_own().name:
+        print_text(f"warning: {NO_AUTHENTICATION}", err=True)
     if out is None:
         call.emit(call.client.token_create(request), lambda value: _format_token_with_secret(value, expires_s))
         return
-    if str(out) == "-":
-        raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
     created = create_token_file(call.client, request, out)
     call.emit(
         msgspec.structs.replace(created, secret=""),
