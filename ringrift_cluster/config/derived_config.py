@@ -393,6 +393,13 @@ def _check_settings_match_voter_entry(
     port: int,
 ) -> None:
     if requested_id is not None and own_entry.id != requested_id:
+        if settings.node_id is None and own_entry.id == own_entry.address:
+            # An entry without an ID is named after its address, so a new port looks like another node.
+            raise SettingsError(
+                f"The data directory {settings.data_dir} belongs to node {requested_id}, but --cluster lists this node"
+                f" as {own_entry.id}. To keep the node and its data at this address, list it in --cluster as"
+                f" {requested_id}={own_entry.address}. To start a new node instead, use a different --data-dir."
+            )
         if settings.node_id is None:
             raise _build_data_dir_conflict_error(settings, requested_id, own_entry.id)
         raise SettingsError(

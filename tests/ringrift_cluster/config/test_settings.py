@@ -600,3 +600,12 @@ def test_a_size_is_read_as_people_write_it_or_refused(written: str, size: int | 
 def test_what_is_wrong_with_the_settings_of_files_is_said(flags: dict[str, str], words: str) -> None:
     with raises_with(SettingsError, words):
         decide(cluster=THREE, node_id="n1", **flags)
+
+
+def test_a_single_node_on_another_port_is_told_the_entry_that_keeps_its_data() -> None:
+    stored_id = "127.0.0.1:9001"
+    entry = f"{stored_id}=127.0.0.1:9011"
+    with raises_with(SettingsError, entry):
+        decide(cluster="127.0.0.1:9011", stored_id=stored_id)
+    config = decide(cluster=entry, stored_id=stored_id)
+    assert (config.node_id, config.role, config.port) == (stored_id, Role.VOTER, 9011)
