@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
 import secrets
+import stat
+import sys
+import termios
 import time
 from collections.abc import Callable, Iterable
 from typing import Annotated
@@ -86,6 +91,11 @@ def run_command(
     )
     _validate_request(request)
     _print_limits(request, has_timeout=timeout != "7d")
+    if _has_unread_standard_input():
+        _print_notice(
+            "warning: the command does not receive this standard input. Pass a script as an argument, such as "
+            'python -c "$(cat script.py)", or add < /dev/null if the input is not meant for the command.'
+        )
     client = call.client
     if detach:
         call.emit(client.run_command(_resolve_project_path(client, request)), _format_detached_command)
@@ -117,6 +127,26 @@ def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
     limits += map(format_unit_value, list_needed_sizes(request.needs))
     if limits:
         _print_notice(", ".join(limits))
+
+
+def _has_unread_standard_input() -> bool:
+    """Return whether standard input is a file or a pipe with data that has not been read.
+
+    The check neither waits nor reads, because the data may belong to a `while read` loop of the calling script.
+    """
+    if sys.stdin is None:
+        return False
+    try:
+        descriptor = sys.stdin.fileno()
+        file_status = os.fstat(descriptor)
+        if stat.S_ISREG(file_status.st_mode):
+            return file_status.st_size > os.lseek(descriptor, 0, os.SEEK_CUR)
+        if stat.S_ISFIFO(file_status.st_mode):
+            unread_count = fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4))
+            return int.from_bytes(unread_count, sys.byteorder) > 0
+    except (OSError, ValueError):  # Standard input is closed, or has no descriptor.
+        return False
+    return False
 
 
 def _resolve_project_path(client: Client, request: NewCommand) -> NewCommand:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -143,3 +146,24 @@ def test_every_way_to_run_a_command_needs_an_administrator(voter: FakeVoter):
     assert explain_why_command_needs_admin(state, AddWork("copy", "report", template=state.work["r"].spec.template))
     with pytest.raises(UnknownWorkItemError):
         explain_why_command_needs_admin(state, RetryWork("not-replicated-yet"))
+
+
+@pytest.mark.parametrize("content", [b"", b"print(1)\n"])
+@pytest.mark.parametrize("source", ["file", "pipe"])
+def test_unread_standard_input_causes_a_warning_and_is_not_consumed(
+    url: str, tmp_path: Path, source: str, content: bytes
+):
+    read_end, write_end = os.pipe()
+    script = tmp_path / "script.py"
+    script.write_bytes(content)
+    with os.fdopen(read_end, "rb") as pipe, script.open("rb") as file:
+        stdin = pipe if source == "pipe" else file
+        # The pipe stays open, so a command that waited for its data would time out.
+        with os.fdopen(write_end, "wb", buffering=0) as writer:
+            writer.write(content)
+            command = [sys.executable, "-m", "ringrift_cluster", "run", "--id", "r", "--detach", "--", "python", "-"]
+            environment = os.environ | {"RINGRIFT_API": url}
+            result = subprocess.run(command, stdin=stdin, env=environment, capture_output=True, timeout=60, check=True)
+        assert stdin.read() == content
+    assert result.stdout == b"r\n"
+    assert mentions(result.stderr.decode(), "/dev/null") == bool(content)
