@@ -265,6 +265,11 @@ class SchedulingExplainer:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
         obstacle = find_item_obstacle(state, item, state.now_ms)
+        if obstacle is not None and obstacle.code == "config_paused":
+            # Only the parent of a branch can be resumed. The state machine's text names the branch, and must not
+            # change, because it is stored with refused commands.
+            config = state.index.root_config(item.spec.config)
+            return replace(obstacle, detail=f"{config} is paused; run `ringrift-node resume {config}` to continue")
         if obstacle is None and not item.spec.template:
             messages = [
                 work_defaults.explain_wait_for_external_worker(state, item.spec),

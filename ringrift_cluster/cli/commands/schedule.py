@@ -64,6 +64,8 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
     configs = group_branches_under_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:
         first = value.disabled[0]
+        if first in branches:
+            first = branches[first].parent
         advice = f"to continue {first}, run `ringrift-node resume {first}`"
         yield f"every config is paused or disabled; {advice}"
     elif not value.configs:

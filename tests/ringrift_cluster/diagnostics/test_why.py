@@ -17,7 +17,9 @@ from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
+from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
+from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
@@ -359,3 +361,16 @@ def test_a_drained_gpu_is_told_by_its_node() -> None:
     fleet.apply(DrainGpu("a", "GPU-0", True, "a reset"))
     fleet.apply(AddWork("w", "export", template="selfplay", needs=Needs(gpus=1)), RecordHeartbeats((Beat("a", 1),)))
     assert all(value in idle(fleet).sentence for value in ("a reset", "ringrift-node nodes gpus undrain a GPU-0"))
+
+
+def test_an_item_of_a_paused_branch_names_the_config_that_can_be_resumed() -> None:
+    branch = f"{CONFIG}.b"
+    work = f"selfplay-{branch}-1"
+    start_branch = StartBranches((BranchSpec(branch, CONFIG, "b", anew=True),))
+    cluster = given(join_node("a"), define_game_config(), start_branch, add_work(work, config=branch))
+    cluster.apply_steps(PauseConfig(CONFIG))
+    sentence, code = reason(cluster, work)
+    assert code == "config_paused"
+    config_to_resume = sentence.split("`")[1].split()[-1]
+    cluster.apply_steps(ResumeConfig(config_to_resume))
+    assert reason(cluster, work)[1] != "config_paused"
