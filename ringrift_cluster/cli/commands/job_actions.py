@@ -99,6 +99,8 @@ def retry_job(
         work_ids = [_resolve_item(call.client, job_id)[0] for job_id in job_ids]
     else:
         items = _select_items(call.client, status or "failed", config, work_type)
+        # The list is newest first, but an item can be retried only after the older items that it depends on.
+        items.reverse()
         # A command of `run` may have had effects, so a general filter must not run it again.
         work_ids = [item.work for item in items if work_type or item.spec.work_type != COMMAND_WORK_TYPE]
     action = partial(call.client.work_retry, reason=reason)

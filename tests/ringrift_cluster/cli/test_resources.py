@@ -76,6 +76,16 @@ def test_several_jobs_are_cancelled_and_retried(cli: Any, voter: FakeVoter, url:
         assert list_cancelled() == "ac"
 
 
+def test_a_filter_retries_a_whole_chain_of_dependencies(cli: Any, voter: FakeVoter) -> None:
+    voter.commit_commands(AddWork("b", "other"))
+    voter.commit_commands(AddWork("c", "other", depends_on=("b",)), AddWork("a", "other", depends_on=("c",)))
+    for _ in range(2):
+        voter.commit_commands(CancelWork("b"))
+        assert {voter.machine.state.work[name].status for name in "abc"} == {"cancelled"}
+        cli("jobs", "retry", "--status", "cancelled")
+        assert {voter.machine.state.work[name].status for name in "abc"} == {"pending"}
+
+
 def test_a_general_filter_does_not_run_a_command_again(cli: Any, voter: FakeVoter, url: str) -> None:
     voter.commit_commands(RunCommand("r", ("prog",), 1_000), CancelWork("r"))
     with Client(url) as client:
