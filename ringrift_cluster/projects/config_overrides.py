@@ -39,5 +39,9 @@ def merge_overrides(view: ConfigView, wanted: Raw) -> MergedConfig | None:
     for path, override in view.overrides.items():
         project_value = (find_parent_object(project_data, path) or {}).get(path.rpartition(".")[2])
         if project_value != msgspec.json.decode(override):
-            notes.append(f"{view.config} keeps {path} = {override} from `configs set`; use --reset to overwrite it")
+            notes.append(
+                f"{view.config} keeps {path} = {override} from `configs set` and ignores the project's value "
+                f"{msgspec.json.encode(project_value).decode()}; to use the project's value, run "
+                "`ringrift-node projects add` with --reset"
+            )
     return MergedConfig(Raw(settings_codec.encode(merged).encode()), notes)

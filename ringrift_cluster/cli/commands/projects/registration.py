@@ -215,9 +215,11 @@ class ProjectRegistration:
             for name, value in new_settings.items()
             if name.removeprefix("template/") not in self._foreign_templates
         }
+        override_warnings: list[str] = []
         for name, merged in ({} if reset else self._merge_overrides(new_settings, latest_configs)).items():
             new_settings[name] = merged.value
             notes = notes + merged.notes
+            override_warnings += merged.notes
             # The merged value contains all of the user's changes, so it may replace the setting.
             current_settings[name] = replace(current_settings[name], by="adopt")
         # When new stages are added to a setting, keep its other manual changes and its author.
@@ -272,6 +274,7 @@ class ProjectRegistration:
             preserved_names,
             previous_title,
             self.project.evaluation_only,
+            warnings=override_warnings,
         )
 
     def _clear_overrides(self, stored_configs: setting_changes.Settings) -> None:
@@ -322,7 +325,7 @@ class ProjectRegistration:
         for key in self.keys:
             players = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig).players
             warnings += player_counts.list_player_count_warnings(self._current_settings, key, players)
-        return replace(result, requirements=stages, warnings=warnings)
+        return replace(result, requirements=stages, warnings=warnings + result.warnings)
 
 
 def _print_unit_values(checkout: Path) -> None:

@@ -44,7 +44,8 @@ class RegistrationResult(msgspec.Struct, frozen=True):
     evaluation_only: bool = False
     #: The requirements of each stage of each config. Empty if a stage failed.
     requirements: list[StageRequirements] = []
-    #: Requirements that were removed, that a config overrides, or that no current node satisfies.
+    #: Requirements that were removed, that a config overrides, or that no current node satisfies, and values of the
+    #: project that `configs set` overrides.
     warnings: list[str] = []
 
 
@@ -77,7 +78,7 @@ def format_registration_result(value: RegistrationResult) -> Iterable[Printable]
     use = "it only plays tests and tournaments" if value.evaluation_only else f"the pipeline runs on {processors}"
     yield ""
     yield join_styled(style_text("the project is ready", Style.GOOD), f"; {use}")
-    yield from value.notes
+    yield from (note for note in value.notes if note not in value.warnings)
     yield from _format_requirements(value)
 
 
@@ -100,7 +101,7 @@ def _format_requirements(value: RegistrationResult) -> Iterable[Printable]:
         yield f"every stage needs {distinct_needs.pop()}"
     elif rows:
         yield Table(["stage", "needs"], rows)
-    yield from value.warnings
+    yield from (f"warning: {warning}" for warning in value.warnings)
 
 
 def _is_first_job_expected(client: Client, key: str) -> bool:
