@@ -21,7 +21,7 @@ const MAX_FINISHED_JOBS = 8_000;
 const MAX_SLOT_ROWS = 16;
 /** [color index, bar height] for each work type, so that color is not the only cue. All other types share one style. */
 const BAR_STYLES = { selfplay: [0, 16], training: [1, 20], evaluation: [2, 10] };
-const METRICS = [["cpu_busy", "CPU usage", (value) => `${number(value)} %`], ["memory_free", "Free memory", formatBytes], ["disk_free", "Free disk space", formatBytes], ["gpu_busy", "GPU utilization", (value) => `${number(value)} %`], ["jobs", "Jobs", number]];
+const METRICS = [["cpu_busy", "CPU usage", (value) => `${number(value)} %`], ["memory_free", "Free memory", formatBytes], ["disk_free", "Disk space for jobs", formatBytes], ["gpu_busy", "GPU utilization", (value) => `${number(value)} %`], ["jobs", "Jobs", number]];
 
 let finishedJobsCache = {};
 

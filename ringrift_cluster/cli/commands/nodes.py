@@ -44,11 +44,11 @@ def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
     response = call.client.peers(PeerFilter(limit=limit))
     columns = (
         "node=peer status role +heard=heard_at_ms:ago slots=facts.cpu_slots gpus +memory=facts.ram_bytes:bytes "
-        "+free_disk:bytes release=facts.release +address note"
+        "+disk_for_jobs:bytes release=facts.release +address note"
     )
     cells: Cells = {
         "gpus": lambda row: len(row.facts.gpus),
-        "free_disk": _get_free_disk_bytes,
+        "disk_for_jobs": _get_disk_bytes_for_jobs,
         "note": _format_node_conditions,
     }
     call.emit_list(response, columns, cells, note=f"{response.alive} alive of {response.total}")
@@ -68,7 +68,7 @@ def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) 
     node, facts = view.peer, view.peer.facts
     yield format_headline(node.peer, node.status, f", last heard {format_time_ago(node.heard_at_ms, clock_ms)}")
     activity, *reasons = format_explanation(view.why) if view.why else [""]
-    free_disk_bytes = _get_free_disk_bytes(node)
+    disk_bytes = _get_disk_bytes_for_jobs(node)
     free_memory = f", {format_byte_size(node.load.ram_free_bytes)} free" if node.load else ""
     gpu_counts = Counter(f"{gpu.name} ({format_byte_size(gpu.memory_bytes)})" for gpu in facts.gpus)
     yield Fields(
@@ -83,7 +83,7 @@ def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) 
             + (f", {node.load.cpu_busy_percent}% busy" if node.load else ""),
             "GPUs": [f"{count} x {model}" for model, count in gpu_counts.items()] or "none",
             "Memory": format_byte_size(facts.ram_bytes) + free_memory,
-            "Free disk": None if free_disk_bytes is None else format_byte_size(free_disk_bytes),
+            "Disk": None if disk_bytes is None else f"{format_byte_size(disk_bytes)} available for jobs",
             "Labels": facts.labels,
             "Joined": format_time_ago(node.joined_at_ms, clock_ms),
             "+Host name": facts.hostname,
@@ -98,7 +98,7 @@ def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) 
         yield build_jobs_table(view.jobs, clock_ms, label_jobs)
 
 
-def _get_free_disk_bytes(node: Peer) -> int | None:
+def _get_disk_bytes_for_jobs(node: Peer) -> int | None:
     """Return the free space beyond the node's reserve, or None if the node does not report its disk usage."""
     return node.facts.disk_free_bytes if node.facts.disk_bytes else None
 
