@@ -60,8 +60,9 @@ def build_period_view(periods: Periods, position: int, rating: Ranking | None = 
         is_inferred=period.is_inferred,
         is_start_exact=period.is_start_exact,
         gpu_hours=period.spent.machine_ms / HOUR_MS if period.spent else None,
-        elo=round(rating.elo, 1) if rating else None,
-        stderr=round(rating.stderr, 1) if rating else None,
+        # Only clients round a rating. Rounding twice would show 1809.46 as 1810 here and as 1809 in the list of models.
+        elo=rating.elo if rating else None,
+        stderr=rating.stderr if rating else None,
     )
 
 

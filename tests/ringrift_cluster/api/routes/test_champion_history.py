@@ -104,7 +104,8 @@ async def test_the_rating_history_ends_with_the_restored_champion_and_marks_the_
     store.add_samples(NOW_MIN - 2, {SERIES: 2_000})
     champion = (await api.get("/elo/champions")).json()["configs"][CONFIG]["periods"][-1]
     history = msgspec.json.decode((await api.get("/metrics/history?series=elo/*&from=-600")).content, type=History)
-    assert history.summaries[SERIES] == SeriesSummary(champion["elo"], champion["elo"], 2_000)
+    sampled_elo = round(champion["elo"], 1)
+    assert history.summaries[SERIES] == SeriesSummary(sampled_elo, sampled_elo, 2_000)
     cells = _format_series_figures(history, SERIES)
     assert cells[1:4] == [f"{champion['elo']:,.0f}", f"{champion['elo']:,.0f}", "2,000"]
     for width in (48, 3):
@@ -139,3 +140,12 @@ def test_a_forecast_states_the_latest_sample():
     means = [(100 - 4 * n) * trends.GIB for n in range(17)]
     (alert,) = trends.find_trend_alerts({disk: [*means, None]}, {disk: 12 * trends.GIB})
     assert {12, 0.5} <= numbers_in(alert.sentence)
+
+
+async def test_a_champion_has_the_same_rating_in_its_period_and_in_the_list_of_models(api):
+    periods = (await api.get("/elo/champions")).json()["configs"][CONFIG]["periods"]
+    rows = (await api.get(f"/search/models?config={CONFIG}")).json()["rows"]
+    ratings = {row["digest"]: row["rating"] for row in rows}
+    for period in periods:
+        rating = ratings[period["model"]]
+        assert (period["elo"], period["stderr"]) == (rating["elo"], rating["stderr"])
