@@ -89,6 +89,9 @@ def _is_starving(state: State, item: Work, config: GameConfig) -> bool:
 
 def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int) -> bool:
     """Return whether an evaluation item is urgently needed for the decision about a candidate model."""
+    # A champion's check counts too: a candidate may wait for its result, or be queued behind it at the same priority.
+    if has_purpose(item, Purpose.BASELINE_CHECK):
+        return True
     gauntlet = state.gauntlets.get(item.spec.gauntlet)
     if gauntlet is not None:
         if _waits_for_first_job_on_other_node(state, gauntlet):

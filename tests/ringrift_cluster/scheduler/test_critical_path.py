@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_check_items, rated_player_name
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import ReportJob
+from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.schema.gauntlets import GauntletStatus
@@ -80,12 +82,35 @@ def test_nothing_but_its_matches_starts_between_a_training_and_its_verdict() -> 
     assert kinds(started) == {"validation", "gauntlet"}
 
 
-def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> None:
-    fleet = one_config()
+def give_all_stages_one_priority(fleet: Fleet) -> None:
+    """Use the priorities of a project."""
     config = fleet.state.configs()[KEY]
     stages = {"selfplay": config.selfplay, "training": config.training, "gate": config.gate}
     alike = {name: replace(one, stage=replace(one.stage, priority=50)) for name, one in stages.items()}
     fleet.apply(ChangeSetting(f"config/{KEY}", settings_codec.encode(replace(config, **alike))))
+
+
+def test_the_baseline_check_of_a_champion_does_not_hide_a_candidate_behind_self_play() -> None:
+    """Only the head of a queue competes, and the check of a project's first model outlasts that model's promotion."""
+    fleet = one_config()
+    give_all_stages_one_priority(fleet)
+    candidate = until_trained(fleet)
+    config = fleet.state.configs()[KEY]
+    champion = rated_player_name(queries.champion_digest(fleet.state, KEY), config)
+    pairing = Pairing(KEY, champion, config.gate.baselines[0], 2, is_single_job=True)
+    (check,) = build_check_items(fleet.state, pairing, Purpose.BASELINE_CHECK, ["validation-of-champion"])
+    fleet.apply(check)
+    fleet.apply(AddWork("mine", "selfplay", KEY, template="selfplay", params={"games": "9"}))
+    while fleet.state.models[candidate].status is ModelStatus.CANDIDATE:
+        settle(fleet)
+        (job,) = fleet.list_live_jobs()
+        assert job.work_type == "evaluation"
+        fleet.finish_job(job)
+
+
+def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> None:
+    fleet = one_config()
+    give_all_stages_one_priority(fleet)
     started = []
     for _ in range(3):  # The second model is a champion that needs a regression check and a rating.
         until_trained(fleet)
