@@ -31,7 +31,7 @@ class CheckStatus(StrEnum):
 class DoctorCheck(Struct, frozen=True):
     """One finding of a diagnostic check. A check can have several findings, such as one per voter."""
 
-    #: One of: interpreter, job, gpu, shm, disk, filesystem, certificate, clock, voters.
+    #: One of: interpreter, job, gpu, shm, disk, filesystem, certificate, clock, voters, cluster.
     name: str
     status: CheckStatus
     #: A description of the finding.
