@@ -101,7 +101,9 @@ def test_corrupt_prefix_causes_one_more_transfer_and_blames_no_source(tmp_path: 
 
 
 @pytest.mark.parametrize(
-    ("data", "error"), [(DATA[:-1], WrongDigest), (bytes(len(DATA)), WrongDigest), (DATA + b"x", FileTooLarge)]
+    ("data", "error"),
+    [(DATA[:-1], WrongDigest), (bytes(len(DATA)), WrongDigest), (DATA + b"x", FileTooLarge)],
+    ids=["short", "changed", "long"],
 )
 def test_wrong_bytes_leave_no_file(data: bytes, error: type[Exception], tmp_path: Path) -> None:
     source = Bytes(data)
