@@ -241,7 +241,7 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     champion = queries.champion_digest(state, spec.config)
     against_champion = spec.opponent == rated_player_name(champion, config)
     if participant_model_digest(spec.opponent) and not against_champion and _is_match_outdated(state, test, champion):
-        note = "the champion or its evaluation harness changed during the test"
+        note = "the champion or its evaluation harness changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     is_promotable = _can_gating_match_promote_candidate(state, test)
     if against_champion and not is_promotable and state.models[champion].promoted_at_ms > test.started_at_ms:
@@ -249,7 +249,7 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
         note = "the opponent was restored as the champion during the match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     if against_champion and (change := _describe_changed_conditions(state, config, test)):
-        note = f"{change} changed during the test"
+        note = f"{change} changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     commands = advance_gauntlet(state, config, test)
     for command in commands:
