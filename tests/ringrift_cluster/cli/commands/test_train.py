@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.client import Client, Unreachable
-from ringrift_cluster.config.members import store_node_id
+from ringrift_cluster.config.members import parse_member, store_node_id
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.commands.work import AddWork, PlaceWork
@@ -148,6 +148,20 @@ def test_a_watcher_suggests_the_command_that_fits_the_final_state(
     queue_training(voter, "hex")
     monkeypatch.setattr(TrainingView, "refresh", change_state_and_interrupt)
     assert suggested_command in cli("train", "hex").splitlines()[-1]
+
+
+@pytest.mark.parametrize(("log_text", "kept_texts"), [("1234", ["1234", "old"]), ("12345", ["", "12345"])])
+def test_only_a_large_log_replaces_the_previous_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, log_text: str, kept_texts: list[str]
+) -> None:
+    monkeypatch.setattr(cluster, "MAX_LOG_BYTES", 4)
+    monkeypatch.setattr(cluster.subprocess, "Popen", lambda *arguments, **options: None)
+    plan = cluster.LocalNodePlan(parse_member("127.0.0.1:8770"), tmp_path, is_new=False)
+    previous_log = Path(f"{plan.log_path}.1")
+    plan.log_path.write_text(log_text)
+    previous_log.write_text("old")
+    cluster.LocalNode(plan)
+    assert [plan.log_path.read_text(), previous_log.read_text()] == kept_texts
 
 
 def test_nohup_keeps_a_command_running() -> None:
