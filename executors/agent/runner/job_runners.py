@@ -143,6 +143,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 await runner.report_result_and_clean_up(command)
                 return
             except Exception:
+                # The error is a bug of unknown kind. Ending this task would block the work item on this node for good.
                 log.exception("event=job_fault job=%s", runner.job.job)
             await asyncio.sleep(next(pauses))
             if are_processes_killed and runner.key not in self.assigned:

@@ -110,7 +110,7 @@ def _require_quorum_without_voter(
             obstacle = explain_obstacle(voter, states) if voter in states else ""
             if not obstacle or elapsed_s >= QUORUM_WAIT_S:
                 break
-            time.sleep(POLL_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)  # The voters do not announce that they have caught up.
     # A cluster that still has no leader has no quorum to lose, and a restart may be its repair.
     if obstacle and voters.leader_id is not None:
         advice = "Start the other voters, or pass --force to give up the quorum."

@@ -150,6 +150,7 @@ def _follow_training(view: TrainingView, node: LocalNode | None) -> None:
                 if not is_available:
                     print_timed_line("The cluster is available again")
                 is_available = True
+            # Progress counters change without an event, so the view is redrawn at an interval.
             time.sleep(REFRESH_INTERVAL_S)
 
 
