@@ -14,7 +14,7 @@ import pytest
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from ringrift_cluster.cli.commands.projects.group import _load_job_template
 from ringrift_cluster.cli.commands.work import _read_work_items
-from ringrift_cluster.cli.core.context import read_text_argument
+from ringrift_cluster.cli.core.argument_values import read_text_argument
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.security.secret_text import clean_secret

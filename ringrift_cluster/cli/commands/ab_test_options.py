@@ -11,7 +11,8 @@ from msgspec import UNSET, UnsetType
 from executors.text import numbers
 from ringrift_cluster.cli.commands.conditions import ConditionParams, Referee, parse_condition_params
 from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.sprt import SprtBounds

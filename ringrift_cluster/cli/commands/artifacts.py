@@ -9,8 +9,10 @@ from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands import orphans
 from ringrift_cluster.cli.commands.removals import remove_artifacts
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import CliContext, Limit, Reason, warn_unknown_filter
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, Reason
+from ringrift_cluster.cli.core.unknown_names import warn_unknown_filter
 from ringrift_cluster.cli.render.format import format_byte_size, shorten_digest
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.styles import join_styled, style_state

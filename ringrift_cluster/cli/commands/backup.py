@@ -23,16 +23,11 @@ from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
-from ringrift_cluster.cli.core.context import (
-    EXIT_UNAVAILABLE,
-    EXIT_USAGE,
-    BackupToRead,
-    CliContext,
-    Json,
-    describe_file_error,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import describe_file_error
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import BackupToRead, Json
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table

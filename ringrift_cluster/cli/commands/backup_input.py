@@ -18,7 +18,7 @@ from executors.storage.compression import (
     read_decompressed,
 )
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import CHUNK_BYTES, BackupContents
 from statemachine.snapshot_format import SnapshotDamaged

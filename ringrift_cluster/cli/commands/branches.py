@@ -9,22 +9,14 @@ from typing import Annotated
 import click
 
 from executors.text.plurals import format_amount, format_count
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_numeric_argument
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    DEFAULT_REASON,
-    EXIT_NOT_FOUND,
-    CliContext,
-    Config,
-    Limit,
-    OfConfig,
-    Reason,
-    exit_if_config_is_unknown,
-    fail,
-    parse_name_value_pair,
-    parse_numeric_argument,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_model_name
+from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Printable, Table

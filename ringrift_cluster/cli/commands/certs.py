@@ -12,8 +12,10 @@ import click
 from msgspec import Struct
 
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Json, Output, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Json, Output
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Printable, Table

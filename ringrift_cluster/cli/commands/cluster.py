@@ -7,7 +7,8 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import make_outcome_renderer

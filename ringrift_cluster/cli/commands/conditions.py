@@ -12,7 +12,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail, parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client

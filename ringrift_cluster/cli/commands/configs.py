@@ -12,18 +12,14 @@ from msgspec.structs import replace
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
 from ringrift_cluster.cli.commands.settings import By
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    NO_CONFIGS,
-    CliContext,
-    Config,
-    fail,
-    parse_name_value_pair,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config
+from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
 from ringrift_cluster.cli.render.configs import (
     format_changed_values,
     format_limit,

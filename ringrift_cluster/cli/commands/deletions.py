@@ -10,8 +10,10 @@ from typing import Annotated
 import click
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, Config, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.protocol.deletions import Deletion

@@ -6,15 +6,11 @@ from collections.abc import Iterator
 from typing import Annotated
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Reason,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Reason
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.base import Outcome
 

@@ -12,7 +12,8 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import get_output_width, print_text
 from ringrift_cluster.cli.render.styles import join_styled, style_state

@@ -11,16 +11,11 @@ from typing import Annotated, BinaryIO, cast
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import get_extensions
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Config,
-    Item,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config, Item
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
 from ringrift_cluster.client import destinations
 from ringrift_cluster.client.operations.outputs import GamesKind

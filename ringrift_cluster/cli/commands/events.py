@@ -11,10 +11,11 @@ from typing import Annotated
 import click
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.core.context import CliContext, OfConfig
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.player_names import fetch_player_names
+from ringrift_cluster.cli.core.shared_options import OfConfig
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_duration, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import emit_json, get_output_width, print_text
 from ringrift_cluster.cli.render.shorten import shorten_text

@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import Annotated
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, Json, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Table
 

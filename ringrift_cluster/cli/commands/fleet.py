@@ -12,14 +12,9 @@ from click.exceptions import Exit
 from executors.text import files as text_files
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    CliContext,
-    describe_read_error,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.styles import mark_verbatim, style_state
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -13,17 +13,12 @@ from ringrift_cluster.cli.commands.game_imports import import_game_files
 from ringrift_cluster.cli.commands.play import play_against_model
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Limit,
-    OfConfig,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, OfConfig
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations.outputs import GamesKind

@@ -7,13 +7,10 @@ from typing import Annotated
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    CliContext,
-    Node,
-    Reason,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.id_prefixes import expand_shortened_id
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Node, Reason
 from ringrift_cluster.cli.render.format import Abbreviated, Quantity, format_duration
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.styles import Style, style_text

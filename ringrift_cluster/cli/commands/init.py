@@ -10,8 +10,9 @@ from typing import Annotated
 
 import msgspec
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
 

@@ -11,16 +11,12 @@ import click
 import msgspec
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import (
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    CliContext,
-    Reason,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, expand_shortened_argument, fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Reason
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.client import Client, Conflict, Invalid, NotFound, Refused
 from ringrift_cluster.protocol.base import Outcome

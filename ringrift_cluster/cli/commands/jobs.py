@@ -15,15 +15,11 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    CliContext,
-    Limit,
-    OfConfig,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, OfConfig
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.core.work_names import fetch_work_names
 from ringrift_cluster.cli.render.job_details import build_jobs_table, format_job_details
 from ringrift_cluster.cli.render.output import emit_json, print_program_output, print_text

@@ -18,15 +18,11 @@ from executors.tracking import tensorboard as event_files
 from executors.tracking.recorder import get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table

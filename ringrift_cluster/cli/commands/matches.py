@@ -7,10 +7,12 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliContext, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_player_names
+from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

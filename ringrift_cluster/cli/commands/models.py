@@ -15,21 +15,13 @@ from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    DEFAULT_REASON,
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Config,
-    Limit,
-    OfConfig,
-    Reason,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_model_name, fetch_player_names
+from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.champions import format_period, format_period_start
 from ringrift_cluster.cli.render.configs import format_head
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest

@@ -10,7 +10,8 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable

@@ -12,17 +12,11 @@ from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_INTERRUPTED,
-    EXIT_REFUSED,
-    CliContext,
-    Limit,
-    Node,
-    Reason,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
 from ringrift_cluster.cli.render.format import format_byte_size, format_time_ago, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text

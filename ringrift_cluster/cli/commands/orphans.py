@@ -19,8 +19,10 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     select_files_to_register,
     survey_orphans,
 )
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliContext, OfConfig, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import OfConfig
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

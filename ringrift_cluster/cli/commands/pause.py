@@ -7,8 +7,10 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Reason, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config, Reason
 from ringrift_cluster.cli.render.configs import (
     format_changed_values,
     format_limits,

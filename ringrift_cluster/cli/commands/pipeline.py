@@ -7,8 +7,10 @@ from contextlib import suppress
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.configs import (
     format_head,

@@ -16,18 +16,12 @@ from ringrift_cluster.cli.commands.conditions import format_conditions, warn_if_
 from ringrift_cluster.cli.commands.downloads import GamesOut, Newest, download_ab_test_games
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import infer_config, list_root_configs
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Limit,
-    OfConfig,
-    Reason,
-    exit_if_config_is_unknown,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
 from ringrift_cluster.cli.render.live_area import LIVE_AREA
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text

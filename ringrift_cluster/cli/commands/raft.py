@@ -15,14 +15,10 @@ from ringrift_cluster.cli.commands.backup import (
     parse_initial_voter_address,
 )
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    Json,
-    describe_file_error,
-    fail,
-)
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import describe_file_error
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.raft.errors import RaftError

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
-from ringrift_cluster.cli.core.context import CliContext, Config, Reason
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.shared_options import Config, Reason
 from ringrift_cluster.protocol.base import Outcome
 
 

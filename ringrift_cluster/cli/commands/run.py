@@ -19,9 +19,11 @@ from msgspec.structs import replace
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
 from ringrift_cluster.cli.commands.work import list_needed_sizes, parse_resource_needs
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.core.command import Command
-from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_USAGE, CliContext, fail, parse_name_value_pair
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import find_project

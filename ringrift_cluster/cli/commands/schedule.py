@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
-from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, exit_if_config_is_unknown
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS, exit_if_config_is_unknown
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

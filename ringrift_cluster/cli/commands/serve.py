@@ -11,7 +11,7 @@ from click.exceptions import Exit
 from pydantic import SecretStr
 
 from ringrift_cluster.cli.core.command import get_extensions
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.config.members import SettingsError

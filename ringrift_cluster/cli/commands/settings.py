@@ -10,9 +10,11 @@ from typing import Annotated, Any
 import msgspec
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, parse_name_value_pair, read_text_argument
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting

@@ -9,7 +9,9 @@ from typing import Annotated, Any
 import msgspec
 
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, describe_file_error, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import describe_file_error
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import emit, emit_json
 from ringrift_cluster.cli.render.table import Printable, Table

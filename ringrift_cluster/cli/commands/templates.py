@@ -10,7 +10,8 @@ import msgspec
 
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import Client

@@ -13,8 +13,10 @@ import msgspec
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable

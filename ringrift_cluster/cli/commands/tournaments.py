@@ -19,8 +19,9 @@ from ringrift_cluster.cli.commands.conditions import (
 from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import MODEL, infer_config, list_root_configs
-from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer

@@ -8,16 +8,12 @@ from itertools import chain
 from typing import Annotated
 
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_UNAVAILABLE,
-    CliContext,
-    fail,
-    suggest_similar_resource_names,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
+from ringrift_cluster.cli.core.unknown_names import suggest_similar_resource_names
 from ringrift_cluster.cli.render.format import format_byte_size, get_first_line
 from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable

@@ -14,23 +14,14 @@ from executors.text import files as text_files
 from executors.text import units
 from ringrift_cluster.cli.commands.downloads import download_work_outputs
 from ringrift_cluster.cli.commands.work_details import format_work_item_details
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    CliContext,
-    Item,
-    Limit,
-    OfConfig,
-    Params,
-    Reason,
-    fail,
-    parse_name_value_pair,
-    read_text_argument,
-    warn_unknown_filter,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Item, Limit, OfConfig, Params, Reason
+from ringrift_cluster.cli.core.unknown_names import warn_unknown_filter
 from ringrift_cluster.cli.render.format import (
     summarize_error,
 )

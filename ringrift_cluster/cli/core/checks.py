@@ -7,7 +7,7 @@ from time import sleep
 from typing import Annotated
 
 from executors.text.suggestions import find_similar_names, known_names_hint
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import View

@@ -115,7 +115,7 @@ class Command(click.Command):
 
     def _call_command_function(self, **arguments: Any) -> None:
         # Imported here because `--help` loads this module and does not need the API client.
-        from ringrift_cluster.cli.core.context import exit_on_fleet_error
+        from ringrift_cluster.cli.core.exit_codes import exit_on_fleet_error
 
         with exit_on_fleet_error(), ExitStack() as contexts:
             for name, kind in self._dataclass_parameters.items():

@@ -18,7 +18,8 @@ from click.shell_completion import (
     get_completion_class,
 )
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.resource_names import KINDS
 from ringrift_cluster.client import ClientError
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, NO_CONFIGS, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.models import ModelQuery
 

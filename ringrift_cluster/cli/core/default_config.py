@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, NO_CONFIGS, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
 from ringrift_cluster.client import Client
 
 OptionalConfig = Annotated[str, Argument(help="The config, if the cluster has several.", names="config")]

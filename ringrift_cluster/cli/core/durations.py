@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from executors.text import units
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
 

@@ -7,7 +7,8 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ringrift_cluster.cli.core.config_inference import list_root_configs
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.projects import ProjectView

@@ -11,7 +11,7 @@ from time import sleep
 import click
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_UNAVAILABLE
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_UNAVAILABLE
 from ringrift_cluster.cli.render.output import emit_bytes
 
 INTERVAL_S = 2.0

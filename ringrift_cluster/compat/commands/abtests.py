@@ -9,8 +9,9 @@ from ringrift_cluster.cli.commands.conditions import warn_if_project_file_differ
 from ringrift_cluster.cli.commands.downloads import download_ab_test_games
 from ringrift_cluster.cli.commands.player_tests import emit_test_list, format_start_result, format_test_with_history
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.player_tests import convert_ab_test

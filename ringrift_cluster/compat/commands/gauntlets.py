@@ -6,9 +6,11 @@ from typing import Annotated
 
 from ringrift_cluster.cli.commands.player_tests import emit_test_list, format_test_with_history
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Thoroughness
 from ringrift_cluster.protocol.player_tests import convert_gauntlets

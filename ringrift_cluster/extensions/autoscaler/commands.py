@@ -9,14 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.commands.fleet import apply_inventory_changes, require_inventory_machine
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_REFUSED,
-    CliContext,
-    Reason,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.autoscaler.alerts import describe_unsuitable_machine_types

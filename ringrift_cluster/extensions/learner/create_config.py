@@ -18,7 +18,8 @@ from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
 from ringrift_cluster.client import Client, Conflict

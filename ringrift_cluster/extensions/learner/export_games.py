@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from executors.game_records.conversion import ExportRequest, Progress, SourceReport
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import Client, NotFound

@@ -15,8 +15,9 @@ import msgspec
 
 from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.client import Client, Unauthorized
 from ringrift_cluster.client.destinations import write_via_draft_file

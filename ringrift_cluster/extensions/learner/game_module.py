@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from executors.game_rules.trial_reports import TrialReport
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unauthorized
 from ringrift_cluster.extensions.learner import game_module_check, game_module_settings, game_trials
 from ringrift_cluster.projects import game_modules, setting_changes

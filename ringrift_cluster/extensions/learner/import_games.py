@@ -21,7 +21,7 @@ from executors.game_records.conversion import (
 )
 from executors.game_records.formats import COMPRESSED_SUFFIXES
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.client._game_importer import FileImportResult, GameImporter, GameImportSummary

@@ -19,7 +19,7 @@ from executors.engines.learner_libraries import OPENSPIEL_EXTRA, WORKLOADS_EXTRA
 from executors.engines.learner_parameters import WORKLOADS
 from executors.engines.names import MODULE_VARIABLE
 from executors.game_records.conversion import Game, Message, Request, ShardReady
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.extensions.learner.game_module_check import unpack_game_module
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL

@@ -18,21 +18,13 @@ from ringrift_cluster.cli.commands.conditions import (
 )
 from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.commands.settings import format_changed_setting
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_numeric_argument, read_text_argument
 from ringrift_cluster.cli.core.checks import refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
-    EXIT_USAGE,
-    CliContext,
-    Limit,
-    Params,
-    Reason,
-    fail,
-    parse_name_value_pair,
-    parse_numeric_argument,
-    read_text_argument,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, Params, Reason
 from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client

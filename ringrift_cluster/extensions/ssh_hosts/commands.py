@@ -7,9 +7,11 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, parse_name_value_pair
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Limit, Params, Reason
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,

@@ -17,7 +17,7 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.examples import build_example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core import context
+from ringrift_cluster.cli.core import slow_requests
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.extensions.ssh_fleet import update_order
@@ -50,7 +50,7 @@ def neutral_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
         monkeypatch.delenv(name)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", "/home/user")
-    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", float("inf"))
+    monkeypatch.setattr(slow_requests, "WAIT_NOTICE_DELAY_S", float("inf"))
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.client import Client
 from ringrift_cluster.controllers.work_items import build_stage_item

@@ -23,7 +23,7 @@ from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.work import parse_byte_size_option
-from ringrift_cluster.cli.core import context
+from ringrift_cluster.cli.core import context, slow_requests
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_duration, shorten_digest
 from ringrift_cluster.cli.render.table import wrap_text
 from statemachine.commands.artifacts import RegisterArtifact
@@ -76,7 +76,7 @@ def ringrift(url: str, *words: str, encoding: str | None = None) -> subprocess.C
 @pytest.fixture(autouse=True)
 def no_waiting_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a slow response on a busy machine from adding a line to stderr."""
-    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", float("inf"))
+    monkeypatch.setattr(slow_requests, "WAIT_NOTICE_DELAY_S", float("inf"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1", "ascii"])
@@ -226,9 +226,9 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
         notices.append((text, err))
         voter.proposal_error = None  # the command waits until it has reported why
 
-    monkeypatch.setattr(context, "print_text", notice)
-    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", 0.0)
-    monkeypatch.setattr(context, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(slow_requests, "print_text", notice)
+    monkeypatch.setattr(slow_requests, "WAIT_NOTICE_DELAY_S", 0.0)
+    monkeypatch.setattr(slow_requests, "POLL_INTERVAL_S", 0.01)
     with serve_app(create_app(build_services(voter, {}))) as lonely:
         assert ringrift(lonely, "work", "add", "x").returncode == 0
         ((text, on_stderr),) = notices

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
 from tests.support.node_launchers import build_launcher, remove_extensions
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until

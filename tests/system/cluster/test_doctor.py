@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.protocol.doctor import DoctorCheck
 from statemachine.types import Gpu, PeerFacts
 from tests.support.node_processes import TestCluster, free_ports

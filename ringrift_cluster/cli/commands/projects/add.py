@@ -21,7 +21,8 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
     TrialResultsForPlayerCount,
     run_trials,
 )
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.projects import (
     code_versions,

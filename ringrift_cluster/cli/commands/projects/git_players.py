@@ -13,7 +13,8 @@ from executors.engines import version_players
 from executors.engines.version_players import GIT
 from executors.jobs.templates import used_parameter_names
 from ringrift_cluster.cli.commands.projects.add import register_project
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import checkout_files, git_revisions, manifest, setting_changes

@@ -28,18 +28,13 @@ from ringrift_cluster.cli.commands.projects.add import register_project
 from ringrift_cluster.cli.commands.projects.overview import list_projects, show_project
 from ringrift_cluster.cli.commands.projects.update import upload_project_code
 from ringrift_cluster.cli.commands.projects.versions import list_code_versions, select_code_version
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import (
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    CliContext,
-    Params,
-    fail,
-    parse_name_value_pair,
-    read_text_argument,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Params
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values
 from ringrift_cluster.cli.render.output import emit, emit_json, print_text
 from ringrift_cluster.cli.render.styles import mark_verbatim

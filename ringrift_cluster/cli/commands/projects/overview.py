@@ -8,7 +8,8 @@ from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.commands.projects.versions import NO_PROJECTS, build_code_version_table
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable, Table

@@ -10,7 +10,8 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.output import print_text

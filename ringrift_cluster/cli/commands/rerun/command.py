@@ -20,16 +20,11 @@ from executors.types import Report
 from ringrift_cluster.cli.commands.job_actions import JobOrItem
 from ringrift_cluster.cli.commands.rerun import code, files, running
 from ringrift_cluster.cli.commands.rerun.files import CheckpointChoice
-from ringrift_cluster.cli.core.context import (
-    EXIT_INTERRUPTED,
-    EXIT_REFUSED,
-    EXIT_USAGE,
-    CliContext,
-    Params,
-    fail,
-    parse_name_value_pair,
-)
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.shared_options import Params
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.output import emit_bytes, emit_json, print_text
 from ringrift_cluster.diagnostics.error_lines import summarize_error

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from executors.storage.durable_files import sha256_of
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client

@@ -18,7 +18,8 @@ import click
 from click.core import ParameterSource
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import Client, ClientError

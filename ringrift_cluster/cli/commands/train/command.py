@@ -7,7 +7,8 @@ from typing import Annotated
 import click
 
 from ringrift_cluster.cli.core.command import Command
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 
 

@@ -11,7 +11,8 @@ from dataclasses import replace
 from ringrift_cluster.cli.commands.train.cluster import LocalNode, find_cluster, run_local_node
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget
 from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_summary, print_timed_line
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext, exit_code_for_error, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, exit_code_for_error, fail
 from ringrift_cluster.cli.core.interrupts import treat_termination_as_interrupt
 from ringrift_cluster.cli.render.configs import format_pause
 from ringrift_cluster.cli.render.output import print_text

@@ -11,7 +11,8 @@ from ringrift_cluster.cli.commands.projects.add import add_project
 from ringrift_cluster.cli.commands.projects.update import update_project
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.config_inference import list_root_configs
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.project_arguments import find_project, list_project_configs, looks_like_path
 from ringrift_cluster.client import Client
 from ringrift_cluster.node.extension import GameConfigCreator

@@ -11,14 +11,9 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.text import files as text_files
-from ringrift_cluster.cli.core.context import (
-    EXIT_INTERRUPTED,
-    EXIT_REFUSED,
-    EXIT_UNAVAILABLE,
-    CliContext,
-    describe_read_error,
-    fail,
-)
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_UNAVAILABLE, fail
+from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, Unreachable

@@ -7,11 +7,9 @@ from pathlib import Path
 from typing import Annotated
 
 from ringrift_cluster.cli.commands.fleet import DryRun
-from ringrift_cluster.cli.core.context import (
-    CliContext,
-    Json,
-)
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.extensions.ssh_fleet.commands.options import (
     Extra,
     FirstRelease,

@@ -9,7 +9,8 @@ from dataclasses import replace
 from click.exceptions import Exit
 
 from executors.storage.addresses import is_loopback
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, CliContext
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
 from ringrift_cluster.config.members import SettingsError, parse_member

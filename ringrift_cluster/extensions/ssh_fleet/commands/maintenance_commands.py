@@ -7,8 +7,10 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, BackupToRead, CliContext, Json, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import BackupToRead, Json
 from ringrift_cluster.extensions.ssh_fleet.commands.options import CaKey, Extra, FirstRelease, NodeSettings, SshOptions
 
 _TARGET = "name from the inventory, or an SSH target as [NAME=][USER@]ADDRESS[:PORT]"

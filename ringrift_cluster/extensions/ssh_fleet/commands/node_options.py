@@ -11,7 +11,7 @@ import msgspec
 from executors.jobs import secrets_file
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.cli.core.context import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.config.members import SettingsError

@@ -8,7 +8,8 @@ from pathlib import Path
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
-from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_REFUSED, CliContext, exit_on_fleet_error
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, exit_on_fleet_error
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine

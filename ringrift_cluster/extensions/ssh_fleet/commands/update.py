@@ -8,7 +8,8 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import read_setting_files
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.update import (

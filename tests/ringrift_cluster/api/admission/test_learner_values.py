@@ -13,7 +13,7 @@ from executors.game_rules.openspiel_rules import measure_game_properties
 from executors.game_rules.trial_reports import TrialReport
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.extensions.learner import game_trials, openspiel_settings
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import EXIT_REFUSED
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from tests.support.extensions import collect_all_alerts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet

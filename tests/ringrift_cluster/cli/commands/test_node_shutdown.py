@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.commands import node_shutdown
-from ringrift_cluster.cli.core.context import EXIT_REFUSED
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from tests.support.node_processes import free_ports

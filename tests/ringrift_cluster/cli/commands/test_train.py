@@ -13,7 +13,7 @@ from ringrift_cluster.cli.commands.train import cluster, session
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
 from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress
 from ringrift_cluster.cli.core import context
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.config.members import parse_member, store_node_id

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from executors.jobs import templates
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.commands.cluster import RaiseFeatureLevel

@@ -17,7 +17,7 @@ import pytest
 from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.extensions.learner import game_module_check
 from ringrift_cluster.projects import game_modules
 from ringrift_cluster.projects.manifest import BadProject

@@ -11,7 +11,7 @@ import pytest
 from executors.game_rules.trial_reports import TrialReport
 from executors.workloads import shards
 from ringrift_cluster.api.routes import removals
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.learner import game_trials, record_converter
 from statemachine.feature_levels import IMPORT_QUEUES

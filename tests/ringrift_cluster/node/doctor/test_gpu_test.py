@@ -24,7 +24,7 @@ from executors.machine import torch_builds
 from executors.machine.gpu.nvml import GpuReading, GpuScanResult, NvmlScanner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED, EXIT_NOT_TESTED
-from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
 from ringrift_cluster.node.doctor import gpus
 from ringrift_cluster.node.doctor.gpu_report import Verdict
 from ringrift_cluster.node.doctor.gpu_test import report_steps

@@ -1,0 +1,56 @@
+"""Parses the values of arguments: NAME=VALUE pairs, numbers, and text that may come from a file or stdin."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import describe_read_error
+
+
+def parse_name_value_pair(text: str, option: str) -> tuple[str, str]:
+    """Split `name=value`, or exit with a usage error if the text has another form."""
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise fail(f"invalid value for {option}: {text!r}; expected NAME=VALUE.", EXIT_USAGE)
+    return name, value
+
+
+def parse_numeric_argument(text: str) -> float:
+    """Parse a numeric argument in any common notation."""
+    from executors.text import numbers
+
+    try:
+        return float(numbers.parse_finite_number(text))
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}.") from error
+
+
+def read_text_argument(value: str) -> str:
+    """Return inline text, the content of @FILE, or stdin for `-`. Exit with a usage error if reading fails.
+
+    The @ is optional if the file name does not look like JSON.
+    """
+    from executors.text import files as text_files
+
+    looks_like_json = any(character in value for character in '{["')
+    if value != "-" and not value.startswith("@") and not looks_like_json:
+        value = f"@{value}"
+    if value.startswith("@"):
+        name = value[1:]
+    elif value == "-":
+        name = "stdin"
+    else:
+        name = "the text"
+    try:
+        if value == "-":
+            return text_files.decode_text(sys.stdin.buffer.read())
+        if value.startswith("@"):
+            return text_files.read(Path(name).expanduser())
+        return text_files.decode_text(os.fsencode(value))
+    except (OSError, text_files.InvalidTextError) as error:
+        raise fail(f"cannot read {name} ({describe_read_error(error)}).", EXIT_USAGE) from error
