@@ -25,6 +25,7 @@ from ringrift_cluster.fleet.node_service import NodeService
 from statemachine.commands.cluster import ConfigureVoters
 from tests.ringrift_cluster.extensions.ssh_fleet.commands.test_maintenance import (
     NAMES,
+    NEEDS_PROC,
     ROOT_TOKEN,
     LocalShell,
     Site,
@@ -161,6 +162,7 @@ def test_a_restore_continues_after_each_step(
     assert last_step > 50
 
 
+@NEEDS_PROC
 def test_a_restored_cluster_is_continued_or_left_alone(disaster: Disaster) -> None:
     site = disaster.site
     assert disaster.run_until("after promoting b".__eq__)
@@ -184,6 +186,7 @@ def test_a_restored_cluster_is_continued_or_left_alone(disaster: Disaster) -> No
     site.refuses(*disaster.command, "--replace-logs")
 
 
+@NEEDS_PROC
 def test_starting_over_has_the_guards_of_a_new_restore(disaster: Disaster) -> None:
     site = disaster.site
     assert disaster.run_until("after switch on a".__eq__)
