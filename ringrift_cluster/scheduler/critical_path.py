@@ -25,7 +25,8 @@ NEXT_STEP_MS = 2_000
 #: Minimum number of concurrent evaluations per gating match. More run if the match needs them to reach its minimum
 #: number of games, or if it is expected to be long.
 MIN_GATING_JOBS = 2
-#: An item of a regression check or of rating games precedes self-play after either wait, if the budget allows.
+#: An item of a regression check or of rating games precedes self-play after either wait, if the budget allows. An item
+#: of a test or tournament does so after the second.
 MAX_ROUTINE_WAIT_MS = 600_000
 MAX_ROUTINE_WAIT_GENERATIONS = 2
 
@@ -58,7 +59,11 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
     plan = state.plans.get(spec.gauntlet)
     if plan is not None and get_test_origin(plan).group in state.populations:
         return CriticalPathRank.VERDICT
-    if spec.work_type == "evaluation" and plan is None:
+    if plan is not None:
+        # On a few slots, gating tests use the whole share of evaluations.
+        is_starving = not state.index.count_live_jobs(spec.work_type, spec.config) and _has_missed_models(state, item)
+        return CriticalPathRank.MODEL if is_starving else CriticalPathRank.NOTHING
+    if spec.work_type == "evaluation":
         if _blocks_gating_decision(state, item, config.gate.cap_games):
             return CriticalPathRank.VERDICT
         return CriticalPathRank.MODEL if _is_starving(state, item, config) else CriticalPathRank.RATING
@@ -80,9 +85,12 @@ def _is_starving(state: State, item: Work, config: GameConfig) -> bool:
         return False
     if not has_match_time_left(state, key) and not (is_rating and has_rating_time_left(state, key)):
         return False
-    if state.now_ms - item.created_at_ms > MAX_ROUTINE_WAIT_MS:
-        return True
-    newest_models = islice(reversed(state.index.models.get(key, ())), MAX_ROUTINE_WAIT_GENERATIONS)
+    return state.now_ms - item.created_at_ms > MAX_ROUTINE_WAIT_MS or _has_missed_models(state, item)
+
+
+def _has_missed_models(state: State, item: Work) -> bool:
+    """Return whether an item has waited for several generations, and would not delay the next step of a pipeline."""
+    newest_models = islice(reversed(state.index.models.get(item.spec.config, ())), MAX_ROUTINE_WAIT_GENERATIONS)
     missed_generations = sum(state.models[digest].created_at_ms > item.created_at_ms for _, digest in newest_models)
     return missed_generations == MAX_ROUTINE_WAIT_GENERATIONS and not is_urgent_work_about_to_be_queued(state)
 

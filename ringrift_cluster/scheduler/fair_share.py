@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ringrift_cluster.scheduler.aging import is_aging_pass, is_queue_starving
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.curriculum import (
     LearningProgress,
@@ -210,6 +211,7 @@ class FairShareBalance:
             shares = compute_config_shares(compute_config_priorities(state))
         self.state = state
         self._now_ms = state.now_ms
+        self._is_aging_pass = is_aging_pass(state)
         stage_priorities = [
             max(config.gate.stage.priority, config.training.stage.priority) for config in state.configs().values()
         ]
@@ -274,6 +276,8 @@ class FairShareBalance:
         priority = item.spec.priority
         if priority > self._max_stage_priority:
             critical_rank = CriticalPathRank.VERDICT
+        elif self._is_aging_pass and is_queue_starving(self.state, item):
+            critical_rank = min(blocked_result, CriticalPathRank.MODEL)
         else:
             critical_rank = min(blocked_result, CriticalPathRank.TRAINING)
         return UrgencyKey(critical_rank, -priority, blocked_result)

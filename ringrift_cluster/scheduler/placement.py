@@ -7,9 +7,10 @@ Items on the critical path come first (see `critical_path`), then items within t
 are broken by priority, and then by the lowest usage relative to the share.
 
 To prevent starvation, about one pass in five moves the oldest long-waiting item of each queue to its head, unless the
-current head blocks a gating decision or the next model. A large item that does not fit gets a reservation before a
-smaller item is placed, so that it is not overtaken indefinitely. If a training job has waited too long, the self-play
-jobs on its reserved resources are stopped, and their results so far are kept.
+current head blocks a gating decision or the next model. If the queue has no job, that item also overtakes the other
+queues (see `aging`). A large item that does not fit gets a reservation before a smaller item is placed, so that it is
+not overtaken indefinitely. If a training job has waited too long, the self-play jobs on its reserved resources are
+stopped, and their results so far are kept.
 
 `node_selection` chooses the node and GPUs, except for training jobs, which use `training_placement`. `gang_selection`
 combines the nodes of an item that needs several. The state machine validates each placement again when it is applied.
@@ -26,8 +27,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.scheduler import gang_selection
+from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS, is_aging_pass
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
@@ -55,9 +56,6 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of placements in one pass.
 MAX_PLACEMENTS = 128
-#: A work item that has waited for `STARVATION_THRESHOLD_MS` moves to the head of its queue in about one of every
-#: `AGING_PERIOD` passes.
-STARVATION_THRESHOLD_MS, AGING_PERIOD = 1_800_000, 5
 #: Maximum number of pending items examined in one pass. It is split so that one long queue cannot use all of it.
 MAX_EXAMINED = 4_096
 #: Maximum number of items deferred while searching for an item whose board size suits the free GPU.
@@ -181,9 +179,7 @@ class SchedulingPass:
             self._live_job_counts[work_type, config] = group.live
         #: The demands that no node can currently satisfy.
         self.unmet: set[NodeRequirements] = set()
-        # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
-        # pass.
-        self.is_aging_pass = derive_seed_from_id(str(state.cluster.fence)) % AGING_PERIOD == 0
+        self.is_aging_pass = is_aging_pass(state)
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1

@@ -9,7 +9,7 @@ from itertools import islice
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
-from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
+from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus

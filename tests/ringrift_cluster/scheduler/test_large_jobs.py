@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESHOLD_MS, place_work
+from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS
+from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
 from statemachine.types import Needs

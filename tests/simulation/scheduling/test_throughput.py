@@ -16,6 +16,7 @@ from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_functi
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit
 from statemachine.commands.origins import Purpose
+from statemachine.commands.plans import Format, StartPlan
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import has_purpose
@@ -278,6 +279,34 @@ def test_expensive_gates_do_not_starve_regression_checks() -> None:
     simulation.run(8_000)
     items = simulation.state.work.values()
     assert any(item.status == "completed" for item in items if has_purpose(item, Purpose.REGRESSION_CHECK))
+
+
+def start_busy_slot(pacing: str) -> ThroughputSimulation:
+    """Train on one slot, where training and gating leave self-play less than its fair share."""
+    simulation = start(PROJECT_COSTS, build_project_config(PROJECT_COSTS, pacing=pacing), slots=1, step_s=4)
+    simulation.draw_elo_gain = lambda generation: 30 if generation < 8 else 0
+    simulation.run(1_500)
+    return simulation
+
+
+@pytest.mark.parametrize("pacing", ["independent", "lockstep"])
+def test_a_test_and_training_both_advance_on_one_slot(pacing: str) -> None:
+    simulation = start_busy_slot(pacing)
+    players = tuple(digest for _, digest in simulation.state.index.models[KEY])[:2]
+    generations = simulation.state.totals[KEY].generations
+    simulation.apply(StartPlan("mine", KEY, Format.FIXED, players, 100))
+    simulation.run_until(lambda: simulation.state.plans["mine"].status == "completed", max_s=2_400)
+    assert simulation.state.totals[KEY].generations > generations
+
+
+def test_regression_checks_get_a_turn_on_one_slot_in_lockstep() -> None:
+    simulation = start_busy_slot("lockstep")
+
+    def count_completed_checks() -> int:
+        items = simulation.state.work.values()
+        return sum(item.status == "completed" for item in items if has_purpose(item, Purpose.REGRESSION_CHECK))
+
+    simulation.run_until(count_completed_checks)
 
 
 def test_the_champion_keeps_up_while_every_candidate_wins() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.diagnostics.why import MAX_ITEMS
 from ringrift_cluster.monitoring.alerts.late_work import STARVED_FACTOR, find_late_work_alerts
-from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
+from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
