@@ -45,6 +45,9 @@ MAX_COUNT = 2**40
 Count = Annotated[int, Meta(ge=0, le=MAX_COUNT)]
 Priority = Annotated[int, Meta(ge=0, le=1000)]
 Elo = Annotated[int, Meta(ge=-4_000, le=4_000)]
+#: The number of players in one game.
+MIN_PLAYERS, MAX_PLAYERS = 2, 8
+PlayerCount = Annotated[int, Meta(ge=MIN_PLAYERS, le=MAX_PLAYERS)]
 Counts = Annotated[dict[Short, Count], Meta(max_length=64)]
 #: A node's program status, by template name or code version digest: the reason that the program cannot run on the node,
 #: or an empty string for a version that is ready.

@@ -38,13 +38,11 @@ from ringrift_cluster.protocol.unit_warnings import UnitValue
 from statemachine.settings.codec import MAX_KEY, describe_field_conflict
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
-from statemachine.types import NAME, Needs
+from statemachine.types import MAX_PLAYERS, MIN_PLAYERS, NAME, Needs
 
 FILE = "ringrift.toml"
 #: The required stages, unless a project has only [evaluation]. Tables with other names are preprocessing stages.
 STAGES = ("initial", "selfplay", "training", "evaluation")
-# The bounds of `GameConfig.players`.
-MIN_PLAYERS, MAX_PLAYERS = 2, 8
 #: The optional stages: `show` prints a game, and `play` lets a user play against a model.
 SHOW, PLAY = "show", "play"
 #: Placeholders that each stage receives in addition to the built-in ones. Preprocessing and training stages also

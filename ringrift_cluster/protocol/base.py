@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from statemachine.replica import Consistency
-from statemachine.types import Short
+from statemachine.types import PlayerCount, Short
 
 T = TypeVar("T", bound=Struct)
 
@@ -98,7 +98,7 @@ class GameConfigSelector(Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     #: The board, such as `hex8`. With `num_players`, it is an alternative to `config`.
     board_type: Annotated[str, Meta(max_length=56)] = ""
     #: The number of players, if `board_type` is given.
-    num_players: Annotated[int, Meta(ge=2, le=8)] = 2
+    num_players: PlayerCount = 2
 
     @property
     def key(self) -> str:

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Scalar
-from statemachine.types import Id, NamePart, Needs, Priority, Short
+from statemachine.types import Id, NamePart, Needs, PlayerCount, Priority, Short
 
 
 class ItemState(Struct, frozen=True, omit_defaults=True):
@@ -82,7 +82,7 @@ class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
     run_id: RunId
     board: NamePart
-    num_players: Annotated[int, Meta(ge=2, le=8)] = 2
+    num_players: PlayerCount = 2
     #: The participants, as a list or as a string such as "D1-D6" or "D1,D3,random".
     tiers: str | tuple[NamePart, ...] = ()
     #: Alias of `tiers`.

@@ -24,7 +24,7 @@ from statemachine.feature_levels import (
     TARGET_ELO,
     UNGATED_PROMOTION,
 )
-from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params, Priority
+from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params, PlayerCount, Priority
 from statemachine.versioned_structs import NarrowerBelowLevel, SinceLevel
 
 
@@ -195,7 +195,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     enabled: bool = True
     #: Number of players per game. An evaluation plays each opening 2 times with two players, and 2n times with n > 2
     #: players.
-    players: Annotated[int, Meta(ge=2, le=8)] = 2
+    players: PlayerCount = 2
     #: The config's share of self-play, relative to the weights of the other configs.
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
     #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
