@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringrift_cluster.controllers.work_items import NUMBERS_PER_DELETION
 from ringrift_cluster.protocol.work import WorkName
 from statemachine.commands.origins import Purpose, RowOrigin
-from statemachine.generated_ids import shorten_random_id
+from statemachine.generated_ids import read_job_of_match, shorten_random_id
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import get_item_origin, get_test_origin
 from statemachine.schema.jobs import Job
@@ -48,7 +48,7 @@ def _name_match(state: State, match: Match) -> WorkName | None:
     """Name a match after its test, which outlives the job that played it, or else after that job."""
     if match.gauntlet and (test_name := name_test(state, match.gauntlet)) != match.gauntlet:
         return WorkName(test_name, match.config, is_job=False)
-    job = state.jobs.get(match.match.rpartition("@")[0])
+    job = state.jobs.get(read_job_of_match(match.match))
     work_name = find_work_name(state, job.work) if job is not None else None
     return work_name if work_name is not None and work_name.config else None
 
