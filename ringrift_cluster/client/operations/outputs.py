@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import BinaryIO, Literal
+from typing import BinaryIO, Literal, TypeVar
 
 from ringrift_cluster.client.destinations import is_stream, resolve_symlinks, write_via_draft_file
 from ringrift_cluster.client.errors import Invalid, NotFound
 from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow, Session
-from ringrift_cluster.protocol.games import GamesFiles, GamesFilter
+from ringrift_cluster.protocol.games import GamesFile, GamesFiles, GamesFilter
 from ringrift_cluster.protocol.outputs import Downloaded, OutputFile, OutputFilter, OutputList
 from ringrift_cluster.protocol.problems import ProblemDocument
 
+File = TypeVar("File")
 GamesKind = Literal["games", "records"]
 #: The formats whose files can be joined, and the bytes that must follow each file's last line.
 _SEPARATORS = {".pgn": b"\n\n", **dict.fromkeys((".jsonl", ".ndjson", ".sgf", ".sgfs", ".epd", ".txt"), b"\n")}
@@ -94,25 +96,56 @@ def _list_game_files(
 
     If `suffix` is set, only the games in files of that format count towards `newest`.
     """
-    files, games, after = list[OutputFile](), 0, ""
+
+    def count_games(name: str, games: int) -> int:
+        return max(games, 1) if suffix in ("", extract_full_file_extension(name)) else 0
+
+    if test_id:
+        fetch_page = partial(_fetch_game_files_of_test, session, config, test_id, kind)
+        return (yield from _collect_newest_files(fetch_page, newest, lambda file: count_games(file.path, file.games)))
+    rows = yield from list_config_game_files(
+        session, config, kind, newest, lambda row: count_games(row.name, row.games)
+    )
+    return [OutputFile(row.name, row.file, row.kind, 0, "", row.games) for row in rows]
+
+
+def list_config_game_files(
+    session: Session, config: str, kind: GamesKind | None, newest: int, count_games: Callable[[GamesFile], int]
+) -> Flow[list[GamesFile]]:
+    """Return a config's newest files that contain at least `newest` games, or else all its files, oldest first."""
+
+    def fetch_page(after: str) -> Flow[tuple[Sequence[GamesFile], str]]:
+        query = GamesFilter(config=config, kind=kind, limit=1000, after=after)
+        listing = yield from session.get("/games", GamesFiles, query)
+        return listing.files, listing.next
+
+    return _collect_newest_files(fetch_page, newest, count_games)
+
+
+def _fetch_game_files_of_test(
+    session: Session, config: str, test_id: str, kind: GamesKind | None, after: str
+) -> Flow[tuple[Sequence[OutputFile], str]]:
+    """Return one page of a test's game files, newest first, and the cursor of the next page."""
+    outputs = yield from session.get("/outputs", OutputList, OutputFilter(test_id=test_id, config=config, after=after))
+    kinds = (kind,) if kind else ("games", "records")
+    # Reversing the complete list restores the order of the files within each work item.
+    by_item: dict[str, list[OutputFile]] = {}
+    for file in outputs.outputs:
+        by_item.setdefault(file.work_id, []).insert(0, file)
+    return [file for item in by_item.values() for file in item if file.kind in kinds], outputs.next
+
+
+def _collect_newest_files(
+    fetch_page: Callable[[str], Flow[tuple[Sequence[File], str]]], newest: int, count_games: Callable[[File], int]
+) -> Flow[list[File]]:
+    """Read pages until their files contain `newest` games, or all pages if it is 0. Return the files oldest first."""
+    files: list[File] = []
+    games, after = 0, ""
     while True:
-        if test_id:
-            test_query = OutputFilter(test_id=test_id, config=config, after=after)
-            outputs = yield from session.get("/outputs", OutputList, test_query)
-            kinds = (kind,) if kind else ("games", "records")
-            # Reversing the complete list restores the order of the files within each work item.
-            by_item: dict[str, list[OutputFile]] = {}
-            for file in outputs.outputs:
-                by_item.setdefault(file.work_id, []).insert(0, file)
-            page, after = [file for item in by_item.values() for file in item if file.kind in kinds], outputs.next
-        else:
-            query = GamesFilter(config=config, kind=kind, limit=1000, after=after)
-            listing = yield from session.get("/games", GamesFiles, query)
-            page = [OutputFile(row.name, row.file, row.kind, 0, "", row.games) for row in listing.files]
-            after = listing.next
+        page, after = yield from fetch_page(after)
         for file in page:
             files.append(file)
-            games += max(file.games, 1) if suffix in ("", extract_full_file_extension(file.path)) else 0
+            games += count_games(file)
             if 0 < newest <= games:
                 return files[::-1]
         if not after:

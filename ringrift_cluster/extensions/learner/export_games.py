@@ -11,6 +11,7 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.client.operations.outputs import list_config_game_files
 from ringrift_cluster.extensions.learner.record_converter import LearnedGame, open_converter
 from ringrift_cluster.protocol.games import GamesFile
 from ringrift_cluster.protocol.outputs import Downloaded
@@ -18,7 +19,8 @@ from ringrift_cluster.protocol.outputs import Downloaded
 
 def export_learner_games(client: Client, learned: LearnedGame, config: str, path: Path, newest: int) -> Downloaded:
     """Write a config's games to `path`, oldest first, in the format of its extension. Raises OSError."""
-    files, missing_names, games = _list_files(client, config, newest), list[str](), 0
+    files = client.run(list_config_game_files(client.session, config, "games", newest, lambda file: file.games))
+    missing_names, games = list[str](), 0
     with open_converter(client, learned) as converter, write_via_draft_file(path) as draft:
         converted_path = converter.folder / "games"
 
@@ -54,17 +56,3 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
             return Downloaded([], 0, 0, missing_names)
         shutil.copyfile(converted_path, draft)
         return Downloaded([str(path)], draft.stat().st_size, games, missing_names)
-
-
-def _list_files(client: Client, config: str, newest: int) -> list[GamesFile]:
-    """Return the newest files that contain at least `newest` games, or else all files, oldest first."""
-    files, games, after = list[GamesFile](), 0, ""
-    while True:
-        page = client.games(config, limit=1000, after=after, kind="games")
-        for file in page.files:
-            files.append(file)
-            games += file.games
-            if 0 < newest <= games:
-                return files[::-1]
-        if not (after := page.next):
-            return files[::-1]
