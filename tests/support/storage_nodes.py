@@ -49,6 +49,8 @@ EAGER = AgentOptions(
     evict_min_age_s=0.0,
     fetch_timeouts=FetchTimeouts(unreachable_s=5.0, busy_s=140.0, pause_s=0.02),
 )
+#: Artifact settings with short intervals. Fill in `push_after_ms` with the `%` operator.
+RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": %d}'
 
 
 async def resume_download(store: ObjectStore, digest: str, target: Path, size_bytes: int) -> bool:
@@ -195,6 +197,16 @@ async def serve_storage_nodes(root: Path) -> AsyncIterator[StorageSite]:
                 await http.aclose()
                 server.should_exit = True
                 await serving
+
+
+def run_storage_test(root: Path, test: Callable[[StorageSite], Awaitable[None]], seconds: float = 40) -> None:
+    """Run `test` against a new site of storage nodes, and fail if it takes longer than `seconds`."""
+
+    async def serve_and_test() -> None:
+        async with serve_storage_nodes(root) as site:
+            await asyncio.wait_for(test(site), seconds)
+
+    asyncio.run(serve_and_test())
 
 
 class InProcessNetwork(httpx.AsyncBaseTransport):
