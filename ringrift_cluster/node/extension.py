@@ -20,8 +20,9 @@ if TYPE_CHECKING:
     from ringrift_cluster.projects.setting_changes import Settings
     from ringrift_cluster.protocol.outputs import Downloaded
 
-#: Creates the config with the given name. The first argument is the `CliContext`, which this layer cannot import.
-GameConfigCreator = Callable[[Any, str], None]
+#: Creates the config with the given name, and returns false if that config exists already. The first argument is the
+#: `CliContext`, which this layer cannot import.
+GameConfigCreator = Callable[[Any, str], bool]
 
 
 class Extension:

@@ -26,9 +26,12 @@ from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
+from ringrift_cluster.protocol.settings import SettingList
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
+from statemachine.replica import Consistency
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -135,13 +138,15 @@ def create_config(
         copy_config(call, copy_of, name, values, by)
 
 
-def plan_default_config(game: str, *, gpu: bool) -> Callable[[CliContext, str], None]:
+def plan_default_config(game: str, *, gpu: bool) -> Callable[[CliContext, str], bool]:
     """Check a game, and return the function with which `train` creates its config."""
     facts = _measure_game(game)
 
-    def create_default_config(call: CliContext, name: str) -> None:
-        created_game, _ = _create_openspiel_config(call, name, facts, {}, {}, gpu=gpu, by="cli")
-        call.emit(created_game, lambda value: _format_created_game(value, None))
+    def create_default_config(call: CliContext, name: str) -> bool:
+        game, _ = _create_openspiel_config(call, name, facts, {}, {}, gpu=gpu, by="cli", accepts_other_settings=True)
+        if game.created:
+            call.emit(game, lambda value: _format_created_game(value, None))
+        return game.created
 
     return create_default_config
 
@@ -178,6 +183,7 @@ def _create_openspiel_config(
     gpu: bool,
     by: str,
     own_game: game_module.CheckedGameModule | None = None,
+    accepts_other_settings: bool = False,
 ) -> tuple[CreatedGame, ConfigChanged | None]:
     if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
         raise fail(
@@ -216,10 +222,12 @@ def _create_openspiel_config(
             change = call.client.config_create(
                 name, values, setting=msgspec.json.decode(settings_codec.encode(config)), by=by
             )
-        has_this_config = change is not None or _create_setting_if_missing(call.client, setting, config, by)
+        is_new = change is not None or _create_setting_if_missing(call.client, setting, config, by)
+        # Another command may have created the config since the settings were read.
+        has_this_config = is_new or _equals_stored_config(_read_latest_setting(call.client, setting), config)
     else:
         has_this_config = not values and _equals_stored_config(existing[setting], config)
-    if not has_this_config:
+    if not (has_this_config or accepts_other_settings):
         raise fail(
             f"the config {name} already exists with other settings; choose another name, "
             f"or edit it with `ringrift-node configs set {name} NAME=VALUE`.",
@@ -273,7 +281,13 @@ def _prepare_templates(client: Client, level: int, by: str) -> None:
         extended = openspiel_settings.add_missing_parameters(name, stored, level)
         if extended != stored:
             value = msgspec.Raw(settings_codec.encode(extended).encode())
-            client.change_setting(row.name, value, expected_version=row.version, by=by)
+            try:
+                client.change_setting(row.name, value, expected_version=row.version, by=by)
+            except Conflict:
+                # A simultaneous command may have added the same parameters.
+                latest_json = _read_latest_setting(client, row.name)
+                if not latest_json or msgspec.json.decode(latest_json, type=Template) != extended:
+                    raise
 
 
 def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: int) -> list[str]:
@@ -303,8 +317,16 @@ def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct,
     try:
         client.change_setting(name, msgspec.Raw(settings_codec.encode(value).encode()), expected_version=0, by=by)
     except Conflict:
+        if not _read_latest_setting(client, name):
+            raise
         return False
     return True
+
+
+def _read_latest_setting(client: Client, name: str) -> str:
+    """Return the JSON of a stored setting, or an empty string. The result includes the writes of other clients."""
+    rows = client.run(client.session.get("/settings", SettingList, View(consistency=Consistency.LINEARIZABLE))).settings
+    return next((bytes(row.value).decode() for row in rows if row.name == name), "")
 
 
 def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:

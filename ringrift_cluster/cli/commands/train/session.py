@@ -43,54 +43,72 @@ def _train_on_cluster(call: CliContext, target: TrainingTarget, node: LocalNode 
     client = call.client
     _connect_to_cluster(call)
     last_seq = max((event.seq for event in client.events(last=1)), default=0)
-    # A config that was already training belongs to whoever started it. A new node has started all of its configs.
-    running_configs = [] if node else [view.config for view in client.configs().configs if not view.paused]
-    configs = target.find_configs(client)
+    first_url = client.session.current_url
+    configs = earlier_configs = target.find_configs(client)
+    # The configs that this command has created or resumed. Any other config belongs to whoever started it.
+    started_configs: set[str] = set()
     try:
         with suppress(KeyboardInterrupt):
             try:
-                target.create_or_update_configs(call)
-            finally:
+                started_configs.update(target.create_or_update_configs(call))
+            except KeyboardInterrupt:
                 # Ctrl-C can arrive after a new config has started to train.
+                started_configs.update(set(target.find_configs(client)) - set(earlier_configs))
+                raise
+            finally:
                 configs = target.find_configs(client)
-            _resume_configs(client, configs)
-            _print_greeting(call, node, configs, is_watching=set(configs) <= set(running_configs))
+            _resume_configs(client, configs, started_configs)
+            _print_greeting(call, node, configs, is_watching=node is None and not started_configs)
             _follow_training(TrainingView(client, configs, last_seq), node)
     finally:
-        started_configs = [config for config in configs if config not in running_configs]
-        if node is None or node.is_running:
-            _stop_training(client, started_configs, stops_jobs=node is None)
+        if node is None:
+            _stop_training(client, sorted(started_configs), stops_jobs=True)
+        elif node.is_running:
+            # The training of every config has started with the node.
+            _stop_training(client, configs, stops_jobs=False)
     if not configs:
         raise KeyboardInterrupt
     # An unreachable cluster has already been reported, and the state of its configs is unknown.
     with suppress(ClientError), client.session.without_retries():
-        _print_final_state(client, target, configs, node)
+        _print_final_state(call, target, configs, node, first_url)
 
 
-def _print_final_state(client: Client, target: TrainingTarget, configs: Sequence[str], node: LocalNode | None) -> None:
+def _print_final_state(
+    call: CliContext, target: TrainingTarget, configs: Sequence[str], node: LocalNode | None, first_url: str
+) -> None:
+    client = call.client
     for row in fetch_rows(client, configs):
         print_text(format_summary(row))
     if node is not None and (other_configs := _list_other_training_configs(client, configs)):
         print_text(f"The local node stops too, and with it the training of {', '.join(other_configs)}.")
     views = [view for view in client.configs().configs if view.config in configs]
+    api_option = _format_api_option(call, first_url)
     for view in views:
         if _is_paused_at_limit(view):
-            print_text(_describe_reached_limit(view))
+            print_text(_describe_reached_limit(view, api_option))
         elif not view.paused:
-            print_text(f"{view.config} keeps training. To stop it, run `ringrift-node pause {view.config}`.")
+            print_text(
+                f"{view.config} keeps training. To stop it, run `ringrift-node pause {view.config}{api_option}`."
+            )
     if any(view.paused and not _is_paused_at_limit(view) for view in views):
-        print_text(f"Training is paused. To continue, run `ringrift-node train {shlex.quote(target.text)}`.")
+        command = f"ringrift-node train {shlex.quote(target.text)}{api_option}"
+        print_text(f"Training is paused. To continue, run `{command}`.")
+
+
+def _format_api_option(call: CliContext, first_url: str) -> str:
+    """Return the option that a suggested command needs if the only configured node has failed, or an empty string."""
+    current_url = call.client.session.current_url
+    has_alternatives = "," in call.api
+    return "" if has_alternatives or current_url == first_url else f" --api {shlex.quote(current_url)}"
 
 
 def _is_paused_at_limit(view: ConfigView) -> bool:
     return view.paused and bool(view.limits) and not view.paused_by
 
 
-def _describe_reached_limit(view: ConfigView) -> str:
-    return (
-        f"{view.config} was {format_pause(view)}. To remove the limit, run `ringrift-node resume {view.config}` while "
-        "the node runs."
-    )
+def _describe_reached_limit(view: ConfigView, api_option: str = "") -> str:
+    command = f"ringrift-node resume {view.config}{api_option}"
+    return f"{view.config} was {format_pause(view)}. To remove the limit, run `{command}` while the node runs."
 
 
 def _connect_to_cluster(call: CliContext) -> None:
@@ -105,15 +123,18 @@ def _connect_to_cluster(call: CliContext) -> None:
     call.client.session.add_fallback_addresses(voter.address for voter in voters)
 
 
-def _resume_configs(client: Client, configs: Sequence[str]) -> None:
-    """Resume the paused configs, except those at a limit, which resuming would remove."""
+def _resume_configs(client: Client, configs: Sequence[str], started_configs: set[str]) -> None:
+    """Resume the paused configs and add them to `started_configs`. Skip those at a limit, which resuming removes."""
     for view in client.configs().configs:
         if view.config not in configs or not view.paused:
             continue
         if _is_paused_at_limit(view):
             print_text(_describe_reached_limit(view))
-        else:
-            client.config_resume(view.config, by="cli")
+            continue
+        # The config is added first, because Ctrl-C can arrive before the response.
+        started_configs.add(view.config)
+        if not client.config_resume(view.config, by="cli").changed:
+            started_configs.remove(view.config)
 
 
 def _list_other_training_configs(client: Client, configs: Sequence[str]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from ringrift_cluster.cli.core.project_arguments import find_project, list_proje
 from ringrift_cluster.client import Client
 from ringrift_cluster.node.extension import GameConfigCreator
 from ringrift_cluster.projects import manifest, setting_changes
-from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.manifest import BadProject, ProjectNotFound
 from ringrift_cluster.projects.project_paths import normalize_project_path
 from ringrift_cluster.projects.requirements import read_stage_requirements
 
@@ -49,6 +50,8 @@ class TrainingTarget:
                 "`ringrift-node init DIRECTORY`.",
                 EXIT_USAGE,
             )
+        elif is_cluster_new:
+            _exit_if_project_is_missing(directory)
 
     def find_configs(self, client: Client) -> list[str]:
         """Return the target's configs that exist."""
@@ -61,21 +64,25 @@ class TrainingTarget:
         project_configs = list_project_configs(client, next((row for row in projects if row.name == self.text), None))
         return project_configs or [config for config in configs if config == derive_config_name(self.text)]
 
-    def create_or_update_configs(self, call: CliContext) -> None:
+    def create_or_update_configs(self, call: CliContext) -> list[str]:
+        """Return the configs that this call has created. A simultaneous command may have created the others."""
         configs, directory = self.find_configs(call.client), self.directory
         if directory is None and not configs:
             create_config = self._plan_game_config()
-            create_config(call, derive_config_name(self.text))
-        elif self.gpu and not _uses_gpus(call, configs[0]):
+            configs = [derive_config_name(self.text)]
+            if create_config(call, configs[0]):
+                return configs
+        if self.gpu and not _uses_gpus(call, configs[0]):
             raise fail(
                 f"--gpu applies to a new config, but {configs[0]} exists and trains on CPUs; create another with "
                 "`ringrift-node configs create NAME --openspiel GAME --gpu`.",
                 EXIT_USAGE,
             )
-        elif directory is not None and not configs:
-            _register_project(call, directory)
-        elif directory is not None and not _is_registered_in_place(call.client, directory):
+        if directory is not None and not configs:
+            return _register_project(call, directory)
+        if directory is not None and not _is_registered_in_place(call.client, directory):
             update_project(call, directory)
+        return []
 
     def _plan_game_config(self) -> GameConfigCreator:
         for extension in get_extensions():
@@ -109,9 +116,28 @@ def _list_in_place_configs(client: Client, directory: Path, existing_configs: li
     return [config for config in listed_configs if config in existing_configs]
 
 
-def _register_project(call: CliContext, directory: Path) -> None:
-    result, _ = add_project(call, directory, in_place=_is_registered_in_place(call.client, directory))
+def _exit_if_project_is_missing(directory: Path) -> None:
+    """Exit unless a directory defines stages. Only `projects add` prompts for them."""
+    try:
+        manifest.load_project(directory, "python")
+    except ProjectNotFound as error:
+        raise fail(
+            f"{directory} has no {manifest.FILE}, so it is not a project; create an example project with "
+            "`ringrift-node init DIRECTORY`, or enter the commands of your own stages with "
+            f"`ringrift-node projects add {shlex.quote(str(directory))}`.",
+            EXIT_USAGE,
+        ) from error
+    except BadProject:
+        pass  # The registration reports the errors in the file.
+
+
+def _register_project(call: CliContext, directory: Path) -> list[str]:
+    """Register a project, and return the configs that did not exist before."""
+    _exit_if_project_is_missing(directory)
+    result, configs = add_project(call, directory, in_place=_is_registered_in_place(call.client, directory))
     if result.evaluation_only:
         raise fail(
             f"{directory} has no stage for training; compare its players with `ringrift-node tests start`.", EXIT_USAGE
         )
+    new_settings = [name for name in result.written if result.changes.get(name) == []]
+    return [config for config in configs if f"config/{config}" in new_settings]

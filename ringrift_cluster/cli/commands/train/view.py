@@ -17,8 +17,10 @@ from ringrift_cluster.cli.render.progress import format_progress_bar
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations._event_stream import stream_events
+from ringrift_cluster.monitoring.alerts.failing_selfplay import FAILING_SELFPLAY
 from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD, EventQuery
 from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, OverviewQuery, StageOverview, StageState
+from statemachine.query_results import Alarm
 
 #: Without a terminal, the progress is printed as a line at this interval.
 PROGRESS_LINE_INTERVAL_S = 60.0
@@ -34,7 +36,7 @@ class TrainingView:
         self._client = client
         self._configs = configs
         self._last_seq = last_seq
-        self._alert_kinds: set[str] = set()
+        self._alert_keys: set[tuple[str, str]] = set()
         self._next_line_s = 0.0
 
     def refresh(self, show_lines: Callable[..., None]) -> None:
@@ -60,13 +62,19 @@ class TrainingView:
 
     def _print_new_alerts(self) -> None:
         status = self._client.status()
-        # One alert covers all occurrences of its kind, and its sentence changes with their numbers and ages.
-        sentences = {alert.kind: alert.sentence for alert in status.alarms}
+        # One alert covers many occurrences, and its sentence changes with their numbers and ages.
+        alerts = (alert for alert in status.alarms if not self._is_about_other_config(alert))
+        sentences = {(alert.kind, alert.config): alert.sentence for alert in alerts}
         if status.paused:
-            sentences["cluster_paused"] = next(list_work_problems(status))
-        for kind in sentences.keys() - self._alert_kinds:
-            print_timed_line(f"Alert: {replace_ids_with_names(self._client, sentences[kind])}", Style.WARNING)
-        self._alert_kinds = set(sentences)
+            sentences["cluster_paused", ""] = next(list_work_problems(status))
+        for key in sentences.keys() - self._alert_keys:
+            print_timed_line(f"Alert: {replace_ids_with_names(self._client, sentences[key])}", Style.WARNING)
+        self._alert_keys = set(sentences)
+
+    def _is_about_other_config(self, alert: Alarm) -> bool:
+        # This alert counts the affected configs, and stores only the first of them.
+        covers_several_configs = alert.kind == FAILING_SELFPLAY.name and alert.count > 1
+        return alert.config not in ("", *self._configs) and not covers_several_configs
 
 
 def fetch_rows(client: Client, configs: Sequence[str]) -> list[ConfigOverview]:

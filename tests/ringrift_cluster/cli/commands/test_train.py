@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.train import cluster, session
+from ringrift_cluster.cli.commands.train import cluster, session, targets
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
 from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress
 from ringrift_cluster.cli.core import context
@@ -18,11 +23,17 @@ from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.config.members import parse_member, store_node_id
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
+from ringrift_cluster.extensions.learner import create_config
+from ringrift_cluster.monitoring.alerts.failing_selfplay import FAILING_SELFPLAY
+from ringrift_cluster.projects import wizard
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.query_results import Alarm
 from tests.ringrift_cluster.cli.calls import runner
+from tests.ringrift_cluster.cli.commands.projects.test_requirements import STAGES, write_manifest
 from tests.ringrift_cluster.cli.test_readable_names import add_config, queue_training
-from tests.support.fake_voters import FakeVoter
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import serve_app
 from tests.support.node_processes import free_ports
 
 
@@ -65,7 +76,7 @@ def test_credentials_name_a_cluster_too(data_dir: Path, monkeypatch: pytest.Monk
     assert clusters == [(context.DEFAULT_API, None)]
 
 
-@pytest.mark.parametrize("words", [["./missing"], ["no_such_game"], [""], [".", "--gpu"], ["othello", "--json"]])
+@pytest.mark.parametrize("words", [["./missing"], ["no_such_game"], [""], ["."], [".", "--gpu"], ["othello", "--json"]])
 def test_bad_input_starts_and_stores_nothing(data_dir: Path, words: list[str]) -> None:
     assert runner.invoke(app, ["train", *words]).exit_code == EXIT_USAGE
     assert not data_dir.exists()
@@ -117,6 +128,84 @@ def test_ctrl_c_just_after_the_creation_pauses_the_new_config(
     cli("train", "hex")
     with Client(url) as client:
         assert {view.config: view.paused for view in client.configs().configs} == {"go": False, "hex": True}
+
+
+@pytest.mark.parametrize(
+    ("winner_options", "options", "code"),
+    [(None, [], 0), ([], [], 0), (["--gpu"], [], 0), ([], ["--gpu"], EXIT_USAGE)],
+)
+def test_only_the_command_that_creates_a_config_pauses_it(
+    url: str, cli: Any, monkeypatch: pytest.MonkeyPatch, winner_options: list[str] | None, options: list[str], code: int
+) -> None:
+    prepare_templates = create_config._prepare_templates
+
+    def lose_race(*arguments: Any) -> None:
+        monkeypatch.setattr(create_config, "_prepare_templates", prepare_templates)
+        cli("configs", "create", "tic_tac_toe", "--openspiel", "tic_tac_toe", *winner_options or ())
+
+    if winner_options is not None:
+        monkeypatch.setattr(create_config, "_prepare_templates", lose_race)
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    cli("train", "tic_tac_toe", *options, code=code)
+    with Client(url) as client:
+        assert client.config("tic_tac_toe").paused == (winner_options is None)
+
+
+def test_ctrl_c_pauses_the_config_of_a_new_project(
+    url: str, cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "project").mkdir()
+    project = write_manifest(tmp_path / "project", STAGES)
+    monkeypatch.setattr(targets, "add_project", partial(targets.add_project, trial=False))
+    monkeypatch.setattr("ringrift_cluster.cli.commands.projects.registration_output.FIRST_JOB_TIMEOUT_S", 0)
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    cli("train", project)
+    with Client(url) as client:
+        assert client.config("g").paused
+
+
+def test_a_directory_without_a_project_starts_no_wizard(
+    cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wizard, "should_run_wizard", lambda directory: pytest.fail("the wizard was considered"))
+    assert f"projects add {tmp_path}" in cli("train", str(tmp_path), code=EXIT_USAGE)
+
+
+def test_alerts_about_other_configs_are_omitted(
+    url: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    alerts = (
+        Alarm("dead_letters", "training", 1, 0, "own", config="hex"),
+        Alarm("dead_letters", "training", 2, 0, "other", config="go"),
+        Alarm("dead_letters", "", 1, 0, "unlisted"),
+        Alarm(FAILING_SELFPLAY.name, "selfplay", 1, 0, "other", config="chess"),
+        Alarm(FAILING_SELFPLAY.name, "selfplay", 2, 0, "several", config="go"),
+    )
+    with Client(url) as client:
+        status = replace(client.status(), alarms=alerts)
+        monkeypatch.setattr(Client, "status", lambda client: status)
+        view = TrainingView(client, ["hex"], 0)
+        view._print_new_alerts()
+        view._print_new_alerts()
+    assert sorted(line.split()[-1] for line in capsys.readouterr().out.splitlines()) == ["own", "several", "unlisted"]
+
+
+def test_a_suggested_command_works_after_a_failover(
+    voter: FakeVoter, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue_training(voter, "hex")
+    with ExitStack() as first_node:
+        first_url = first_node.enter_context(serve_app(create_app(build_services(voter, {"a": url}))))
+
+        def fail_over_and_interrupt(view: TrainingView, show_lines: Any) -> None:
+            view._client.session.add_fallback_addresses([url])
+            first_node.close()
+            view._client.status()
+            interrupt()
+
+        monkeypatch.setattr(TrainingView, "refresh", fail_over_and_interrupt)
+        output = runner.invoke(app, ["train", "hex", "--api", first_url]).output
+    assert shlex.split(output.split("`")[-2]) == ["ringrift-node", "pause", "hex", "--api", url]
 
 
 def test_a_config_at_its_limit_keeps_the_limit(
