@@ -27,7 +27,7 @@ from ringrift_cluster.cli.render.configs import format_head
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
@@ -133,10 +133,11 @@ def show_model(call: CliContext, model: ModelArgument) -> None:
         if config or name not in call.client.elo().configs:
             raise
         view = call.client.model("champion", ModelQuery(config=name))
-    call.emit(view, lambda value: _format_model_provenance(value, call.client.raft_state().clock_ms))
+    call.emit(view, lambda value: _format_model_provenance(call.client, value))
 
 
-def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
+def _format_model_provenance(client: Client, value: ModelView) -> Iterable[str]:
+    now_ms = client.raft_state().clock_ms
     model = value.model
     parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
     origin = "trained" if model.work else "imported"
@@ -156,7 +157,8 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     test_summary = _explain_model_status(model)
     for gauntlet in value.gauntlets:
         if model.evidence and gauntlet.spec.gauntlet == model.evidence.gauntlet:
-            test_summary = _format_gauntlet_result(gauntlet, value.names)
+            test_name = _fetch_test_name(client, gauntlet.spec.gauntlet)
+            test_summary = f"{_format_gauntlet_result(gauntlet, value.names)} ({test_name})"
             break
     lines.append(("test", test_summary))
     if value.derivation is not None and value.derivation.collapsed:
@@ -181,7 +183,15 @@ def _format_gauntlet_result(test: Gauntlet, names: dict[str, str]) -> str:
     """Format a gauntlet's result from the candidate's point of view."""
     won, drawn, lost = wins_draws_losses(test.tally)
     opponent = names.get(participant_model_digest(test.spec.opponent), test.spec.opponent)
-    return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost ({test.spec.gauntlet})"
+    return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost"
+
+
+def _fetch_test_name(client: Client, test_id: str) -> str:
+    """Return the name under which `tests` lists a test, or its ID if the node has no name for it."""
+    try:
+        return client.test(test_id).name
+    except ClientError:
+        return test_id
 
 
 @app.command("pin", config_first=True)

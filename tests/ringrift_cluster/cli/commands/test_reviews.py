@@ -245,6 +245,13 @@ def test_a_gauntlet_shows_its_crashes_and_a_withdrawn_status(cli: Any, voter: Fa
     cli("tests", "wait", "t", code=11)
 
 
+def test_a_model_names_its_test_as_the_list_of_tests_does(cli: Any, voter: FakeVoter, client: Client) -> None:
+    start_gauntlet(voter)
+    models, digest = voter.machine.state.models, digest_of("new")
+    models[digest] = replace(models[digest], evidence=Evidence(kind="gauntlet", gauntlet="t"))
+    assert client.test("t").name in cli("models", "show", "g1")
+
+
 def test_a_tournament_shows_the_crashes_of_each_player(cli: Any, voter: FakeVoter, client: Client) -> None:
     cli("tournament", "start", CONFIG, "random", "heuristic", "--id", "t")
     assert [place.crashes for place in client.tournament("t").standings] == [None, None]
