@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Annotated
 
+import click
 import msgspec
 from click.exceptions import Exit
 
@@ -21,6 +22,7 @@ from executors.jobs.templates import (
     find_placeholders_without_value,
     find_template_errors,
 )
+from executors.storage.file_copies import remove_tree
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.init import print_project_file_schema
@@ -98,7 +100,7 @@ def try_template(
     dry_run: Annotated[bool, Option("--dry-run", help="Print the command without running it.")] = False,
     node: Annotated[str, Option(help="Run on this node instead of locally. Input paths refer to that node.")] = "",
     folder: Annotated[
-        Path | None, Option(help="Working directory. Default: a new temporary directory, which is kept.")
+        Path | None, Option(help="Working directory. Default: a new temporary directory, kept after a run.")
     ] = None,
 ) -> None:
     """Run a job template once, outside the queue.
@@ -140,6 +142,8 @@ def try_template(
         alternative = "run this command on a GPU node" if job_template.project else "select a GPU node with --node"
         print_text(f"the template {shortage}; to try it as a job would run, {alternative}", err=True)
     work_dir = (folder or Path(tempfile.mkdtemp(prefix="ringrift-try-"))).absolute()
+    if dry_run and folder is None:
+        click.get_current_context().call_on_close(lambda: remove_tree(work_dir))
     try:
         work_dir.mkdir(parents=True, exist_ok=True)
         if job_template.project:

@@ -34,6 +34,7 @@ from ringrift_cluster.projects import (
     stage_layout,
     stop_targets,
 )
+from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.config_overrides import MergedConfig, merge_overrides
 from ringrift_cluster.projects.manifest import BadProject, Project
@@ -155,25 +156,30 @@ class ProjectRegistration:
             return ["the build with a model was not tried; add a model with `ringrift-node models add`, and test it"]
         if self.project.evaluation_only:
             return []
-        previous_configs = {
-            key: None if reset else setting_changes.find_registered_config(self._current_settings, key, value)
+        registered_configs = {
+            key: setting_changes.find_registered_config(self._current_settings, key, value)
             for key, value in self.configs.items()
         }
+        previous_configs = {key: None if reset else config for key, config in registered_configs.items()}
+        size_sources = dict(previous_configs)
         capabilities = {
             key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
         }
         if (self.project.checkout / manifest.FILE).is_file():
-            capabilities = (
-                setting_changes.infer_capabilities_from_settings(self._current_settings, previous_configs)
-                | capabilities
-            )
+            # Without a trial, the settings are the only record of the capabilities, so even a reset keeps them.
+            untried_configs = {key: config for key, config in registered_configs.items() if key not in capabilities}
+            capabilities |= setting_changes.infer_capabilities_from_settings(self._current_settings, untried_configs)
+            for key, registered in untried_configs.items():
+                if reset and registered is not None:
+                    capabilities[key] = self._apply_listed_baselines(capabilities[key])
+                    size_sources[key] = self._choose_sizes_without_trial(key, registered)
             if abilities.list_unmeasured_gpu_speeds(self.project):
                 new_keys = [key for key, previous in previous_configs.items() if previous is None]
                 for key in new_keys:
                     capabilities[key] = abilities.assume_untested_capabilities(self.project, capabilities.get(key))
         for key, ability in capabilities.items():
             fitted_project = abilities.adapt_project_pipeline(
-                self.project, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
+                self.project, ability, max(jobs, 1), self.configs[key].players, size_sources[key]
             )
             self.project = replace(self.project, stages=fitted_project.stages)
             self.configs[key] = self._build_config(fitted_project, key)
@@ -191,6 +197,18 @@ class ProjectRegistration:
                 stage.name, stage.program, stage.params, self._level
             )
         return notes + [f"{key}: {sizing.summarize_pipeline_sizes(entry)}" for key, entry in self.configs.items()]
+
+    def _apply_listed_baselines(self, capabilities: ProjectCapabilities) -> ProjectCapabilities:
+        """Return the capabilities with the baselines of `ringrift.toml`, if the file lists any."""
+        baselines = self.project.loop.get("gate", {}).get("baselines", capabilities.baselines)
+        return replace(capabilities, baselines=tuple(baselines))
+
+    def _choose_sizes_without_trial(self, key: str, registered: GameConfig) -> GameConfig | None:
+        """Return a config with the default sizes and the registered harness, or None to size it for assumed GPUs."""
+        if abilities.list_unmeasured_gpu_speeds(self.project):
+            return None
+        config = self.configs[key]
+        return replace(config, gate=replace(config.gate, harness=registered.gate.harness))
 
     def write_settings(
         self,

@@ -27,7 +27,6 @@ from ringrift_cluster.projects.capabilities import ProjectCapabilities, ProjectC
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
-from statemachine.cluster.tombstones import build_deleted_config_error
 from statemachine.feature_levels import INITIAL_MODEL_UPLOADS
 from statemachine.settings.game_configs import GameConfig
 
@@ -135,11 +134,20 @@ def upload_initial_models(
         model_file = _pack_model_if_directory(stage)
         try:
             digests[key] = client.upload(model_file, kind="model", config=key, initial=is_initial)
-        except Conflict as error:
-            # A deleted config accepts no file until it exists again. A job then creates its first model.
-            if error.problem.detail != build_deleted_config_error(key).detail:
+        except Conflict:
+            # A new file conflicts only with a deleted config, which accepts no file until it exists again. A job then
+            # creates its first model.
+            if _is_file_registered(client, model_file):
                 raise
     return digests
+
+
+def _is_file_registered(client: Client, file: Path) -> bool:
+    try:
+        client.artifact(sha256_of(file))
+    except NotFound:
+        return False
+    return True
 
 
 def _pack_model_if_directory(stage: StageResult) -> Path:

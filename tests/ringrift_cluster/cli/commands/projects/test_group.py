@@ -81,3 +81,12 @@ def test_what_cannot_be_tried_is_refused_in_a_sentence(
     tmp_path: Path, change: dict[str, Any], words: tuple[str, ...], values: str
 ) -> None:
     assert mentions(tried(template(tmp_path, **change), *words, "--folder", str(tmp_path / "work"), code=2), values)
+
+
+@pytest.mark.parametrize(("change", "code"), [({}, 0), ({"summary": "games"}, 2)])
+def test_a_dry_run_leaves_no_temporary_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: dict[str, Any], code: int
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    tried(template(tmp_path, **change), "-p", "games=3", "--dry-run", code=code)
+    assert not list(tmp_path.glob("ringrift-*"))

@@ -7,10 +7,14 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.commands.projects import add
 from ringrift_cluster.cli.commands.projects.registration_trials import TrialResultsForPlayerCount, upload_initial_models
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.projects import manifest
+from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.stage_trials import StageResult
+from statemachine.cluster import tombstones
+from statemachine.errors import Code, Refused
 from tests.ringrift_cluster.cli.commands.projects.test_requirements import STAGES, adopt, voter, write_manifest
 from tests.support.messages import mentions
 from tests.support.state_machine import change_setting
@@ -50,6 +54,34 @@ def test_a_suffix_that_changes_the_players_of_a_config_is_reported(cli, voter, p
     assert mentions(warnings[-1], "ludo_4p 3 4")
 
 
+@pytest.mark.parametrize("gpus", [0, 1])
+@pytest.mark.parametrize("baselines", [(), ("random",)])
+def test_a_reset_without_trials_keeps_the_findings_of_earlier_trials(
+    cli, voter, project, tmp_path, monkeypatch, gpus, baselines
+):
+    def read_findings():
+        gate = voter.machine.state.config("g").gate
+        template = voter.machine.state.template(gate.stage.template)
+        return gate.harness, gate.baselines, bool(gate.baseline_games), template.seats_a
+
+    stages = STAGES if gpus else STAGES.replace("gpus = 1, ", "").replace("vram_bytes = 1000, ", "")
+    write_manifest(project, stages)
+    capabilities = ProjectCapabilities(baselines=baselines, seats_match_results=False)
+    trial = TrialResultsForPlayerCount(["g"], tmp_path / "trial", [], capabilities)
+    with monkeypatch.context() as patches:
+        patches.setattr(add, "run_trials", lambda *arguments, run: [trial])
+        adopt(cli, project)
+    findings = read_findings()
+    assert findings == ("evaluation", baselines, bool(baselines), None)
+    cli("configs", "set", "g", "training.window_games=987654")
+    adopt(cli, project, "--reset")
+    assert read_findings() == findings
+    assert voter.machine.state.stored_configs["g"].training.window_games != 987654
+    write_manifest(project, f'{stages}[loop.gate]\nbaselines = ["heuristic"]\n')
+    adopt(cli, project, "--reset")
+    assert voter.machine.state.config("g").gate.baselines == ("heuristic",)
+
+
 def test_an_update_outside_a_project_names_the_command_to_run(cli, project, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert "projects add DIRECTORY" in cli("projects", "update", code=2)
@@ -60,7 +92,8 @@ def test_an_update_outside_a_project_names_the_command_to_run(cli, project, tmp_
     assert not mentions(output, "add")
 
 
-def test_only_a_deleted_config_may_refuse_the_first_model(cli, url, project, tmp_path):
+def test_only_a_deleted_config_may_refuse_the_first_model(cli, url, project, tmp_path, monkeypatch):
+    monkeypatch.setattr(tombstones, "build_deleted_config_error", lambda config: Refused(Code.CONFLICT, "reworded"))
     model_file = tmp_path / "model"
     model_file.write_text("weights")
     stage = StageResult("initial", "project-initial", file=str(model_file))
