@@ -61,12 +61,32 @@ class TorchBuild:
         """Return a requirement that no other build satisfies, so that pip replaces an installed one."""
         return f"torch=={TORCH_VERSION}+{self.name}"
 
-    def install_command(self, python: str = sys.executable) -> str:
-        """Return the shell command that installs this build and its dependencies for an interpreter."""
+    def list_conflicting_packages(self, old_requirements: Iterable[str]) -> list[str]:
+        """Return the packages to uninstall when this build replaces a torch that has the given requirements.
+
+        Builds for different CUDA versions depend on packages with different names that install the same files.
+        Uninstalling one variant therefore damages this build's variant, if an earlier installation has left it behind.
+        """
+        packages = set()
+        for requirement in old_requirements:
+            if match := re.match(r"(nvidia-[\w-]+-cu)\d+", requirement):
+                packages.add(match[0])
+                if self.cuda_major:
+                    packages.add(f"{match[1]}{self.cuda_major}")
+        return sorted(packages)
+
+    def install_command(self, python: str = sys.executable, old_requirements: Iterable[str] = ()) -> str:
+        """Return the shell command that installs this build and its dependencies for an interpreter.
+
+        `old_requirements` are the requirements of the torch that the interpreter has now.
+        """
         pip_install = shlex.join([python, "-m", "pip", "install", self.pip_requirement])
-        # pip 23.0 to 23.2 rejects some dependencies on PyTorch's index. The second command finds torch installed, and
+        # pip 23.0 to 23.2 rejects some dependencies on PyTorch's index. The last command finds torch installed, and
         # takes the dependencies from pip's configured index.
-        return f"{pip_install} --no-deps --index-url {shlex.quote(self.index_url)} && {pip_install}"
+        commands = [f"{pip_install} --no-deps --index-url {shlex.quote(self.index_url)}"]
+        if packages := self.list_conflicting_packages(old_requirements):
+            commands.append(shlex.join([python, "-m", "pip", "uninstall", "--yes", *packages]))
+        return " && ".join([*commands, pip_install])
 
     def can_run_on_gpu(self, capability: Capability, architecture: str) -> bool:
         """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""

@@ -113,9 +113,7 @@ class VirtualEnvironment:
             return
         self._report(f"installing torch {version} ({build.name})")
         old_torch = self._find_installed_torch()
-        # Builds for different CUDA versions depend on packages with different names that install the same files.
-        old_requirements = "\n".join(old_torch.requires or ()) if old_torch else ""
-        old_cuda_packages = re.findall(r"(?m)^nvidia-[\w-]+-cu\d+", old_requirements)
+        old_cuda_packages = build.list_conflicting_packages(old_torch.requires or ()) if old_torch else []
         # With ===, an installed build with a local label such as +cpu does not satisfy the requirement.
         requirement = f"torch==={version}" if build.is_on_pypi else f"torch=={version}+{build.name}"
         try:

@@ -25,8 +25,11 @@ from statemachine.types import Gpu, PeerFacts
 TORCH_TIMEOUT_S = 120.0
 #: Script that prints a `TorchProbeResult`. It also runs on SSH hosts, which may have Python 3.8.
 TORCH_PROBE = """
-import importlib.util, json, sys
+import contextlib, importlib.metadata, importlib.util, json, sys
 result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
+with contextlib.suppress(Exception):
+    requirements = importlib.metadata.requires("torch")
+    result["nvidia_requirements"] = [line.partition(";")[0] for line in requirements if line.startswith("nvidia-")]
 try:
     import torch
     result.update(version=str(torch.__version__), cuda=torch.version.cuda or "")
@@ -64,6 +67,8 @@ class TorchProbeResult(msgspec.Struct, frozen=True):
     capability: Capability | None = None
     computed: bool = False
     error: str = ""
+    #: The requirements of the installed torch for NVIDIA's packages.
+    nvidia_requirements: tuple[str, ...] = ()
 
 
 class GpuFinding(msgspec.Struct, frozen=True):
@@ -143,9 +148,7 @@ def _evaluate_torch_probes(
     driver_cuda = _get_driver_cuda_version(facts)
     driver = f"driver {facts.gpu_driver} (CUDA {driver_cuda})"
     for gpu, result in results:
-        install = _suggest_torch_install_command(
-            driver_cuda, capabilities, facts.platform.partition("-")[2], result.python
-        )
+        install = _suggest_torch_install_command(driver_cuda, capabilities, facts.platform.partition("-")[2], result)
         torch = f"torch {result.version} (CUDA {result.cuda})"
         failure = f"{_describe_gpu(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
         if result.computed:
@@ -185,11 +188,10 @@ def _get_driver_cuda_version(facts: PeerFacts) -> str:
 
 
 def _suggest_torch_install_command(
-    driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str
+    driver_cuda: str, capabilities: Sequence[Capability], architecture: str, probe: TorchProbeResult
 ) -> str:
     try:
-        return (
-            f"run `{torch_builds.choose_torch_build(driver_cuda, capabilities, architecture).install_command(python)}`"
-        )
+        build = torch_builds.choose_torch_build(driver_cuda, capabilities, architecture)
     except torch_builds.NoTorchBuildError as error:
         return str(error)
+    return f"run `{build.install_command(probe.python, probe.nvidia_requirements)}`"

@@ -68,8 +68,9 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         publish(pypi, "torch", version, "Requires-Dist: nvidia-cudnn-cu13\n", torch_files)
     publish(tmp_path / "cu126", "torch", f"{TORCH_VERSION}+cu126", "Requires-Dist: nvidia-cudnn-cu12\n", torch_files)
     publish(tmp_path / "cpu", "torch", f"{TORCH_VERSION}+cpu", "", torch_files)
-    for name, version in (("nvidia-cudnn-cu12", "1"), ("nvidia-cudnn-cu13", "1"), ("nvidia-ml-py", "1")):
-        publish(pypi, name, version)
+    for cuda in ("cu12", "cu13"):
+        publish(pypi, f"nvidia-cudnn-{cuda}", "1", files={"libcudnn.so": cuda})
+    publish(pypi, "nvidia-ml-py", "1")
     publish(pypi, "nvidia-ml-py", "2")
     for name in [name for name in os.environ if name.startswith("PIP_")]:
         monkeypatch.delenv(name)
@@ -115,14 +116,17 @@ def test_torch_follows_the_driver(
 
 
 @pytest.mark.usefixtures("release")
-def test_the_repair_command_takes_torch_from_its_index_and_the_dependencies_from_pypi(tmp_path: Path) -> None:
+def test_the_repair_command_replaces_torch_from_its_index_and_the_dependencies_from_pypi(tmp_path: Path) -> None:
     environment = tmp_path / "my env"
     lend_pip(environment)
-    build = torch_builds.choose_torch_build("12.8")
-    command = build.install_command(str(environment / "bin" / "python"))
+    python = str(environment / "bin" / "python")
+    # An earlier build has left its variant of the library behind.
+    subprocess.run([python, "-m", "pip", "install", "nvidia-cudnn-cu12", f"torch=={TORCH_VERSION}"], check=True)
+    command = torch_builds.choose_torch_build("12.8").install_command(python, ["nvidia-cudnn-cu13"])
     subprocess.run(["sh", "-c", command], check=True)
     installed = {path.stem for path in environment.glob("lib/*/site-packages/*.dist-info")}
     assert installed == {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+    assert [path.read_text() for path in environment.glob("lib/*/site-packages/libcudnn.so")] == ["cu12"]
 
 
 @pytest.mark.parametrize(

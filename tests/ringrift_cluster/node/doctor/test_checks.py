@@ -102,6 +102,16 @@ async def test_torch_is_tested_against_the_driver_and_the_gpu(
     assert error in checks[0].detail
 
 
+async def test_the_repair_uninstalls_the_cuda_packages_of_the_wrong_build(probes: ProbeRunner) -> None:
+    source = TORCH.format(cuda="13.0", capability=(9, 0), failing="import", error="libcudnn.so.9 is missing")
+    (probes.data_dir / "torch.py").write_text(source)
+    metadata = probes.data_dir / "torch-1.dist-info" / "METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text("Name: torch\nRequires-Dist: nvidia-cudnn-cu13==9; os_name == 'posix'\nRequires-Dist: sympy\n")
+    (check,) = await gpus.check_gpus(machine("570.1", "12.8"), probes)
+    assert "uninstall --yes nvidia-cudnn-cu12 nvidia-cudnn-cu13 &&" in check.fix
+
+
 async def test_a_missing_torch_is_one_warning_and_a_faulty_gpu_a_failure(probes: ProbeRunner) -> None:
     (probes.data_dir / "sitecustomize.py").write_text(
         "import sys; sys.path[:] = [p for p in sys.path if 'site-' not in p]"
