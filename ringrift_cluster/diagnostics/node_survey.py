@@ -20,11 +20,12 @@ from ringrift_cluster.scheduler.node_selection import NodeRequirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
 from statemachine.jobs import start_failures
-from statemachine.schema.jobs import Job
+from statemachine.reasons import get_not_ready_code
+from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.types import Gpu, Needs
+from statemachine.types import Gpu, Needs, NotReadyCode
 from statemachine.work.eligibility import Obstacle, find_node_obstacle, find_placement_obstacle
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
@@ -205,12 +206,24 @@ def explain_lack_of_capacity(
         obstacle = describe_shortfall(obstacle, peer, work_type, needs, jobs, limits).obstacle
     if find_placement_obstacle(peer, work_type, needs, (), limits, missing_programs) is None:
         return Obstacle(obstacle.code, f"{obstacle.detail}; a job on that node must finish first")
-    return append_node_remedy(obstacle, name)
+    return append_node_remedy(obstacle, peer)
 
 
-def append_node_remedy(obstacle: Obstacle, node: str) -> Obstacle:
+def is_job_on_unreachable_node(state: State, job: Job) -> bool:
+    """Return whether a job is active only because its lease has outlasted the heartbeats of its node."""
+    return job.actual in LIVE_JOB and not job.claim and state.peers[job.peer].status is not PeerStatus.ALIVE
+
+
+def append_node_remedy(obstacle: Obstacle, peer: Peer) -> Obstacle:
+    if obstacle.code == "not_ready" and get_not_ready_code(peer) is NotReadyCode.STOPPING:
+        # The report outlasts its process, because a successor sends no heartbeat during its check for clones.
+        text = (
+            f"{peer.peer} last reported that {peer.facts.not_ready}; if the node was restarted from a copied or moved "
+            "data directory, it waits up to `timing.suspect_after_ms` to rule out a clone"
+        )
+        return Obstacle(obstacle.code, text)
     remedy = REMEDIES.get(obstacle.code)
-    return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy.format(node=node)}") if remedy else obstacle
+    return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy.format(node=peer.peer)}") if remedy else obstacle
 
 
 def list_active_jobs_on_node(state: State, node: str) -> list[Job]:

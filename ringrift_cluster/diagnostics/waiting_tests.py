@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from executors.text.plurals import format_count
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from statemachine.evaluation import reviews
+from statemachine.origins import is_pipeline_test
 from statemachine.query_results import Why
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -19,16 +21,30 @@ def describe_test_progress(state: State, test: reviews.TwoPlayerTest, explain_it
         return ""
     names = state.index.gauntlet_work.get(reviews.get_test_name(test), ())
     items = [state.work[name] for name in names]
-    if running_count := sum(item.status in LIVE_WORK for item in items):
-        return f"{format_count(running_count, 'job is', 'jobs are')} playing its games"
-    if state.cluster.paused:
-        return "the cluster is paused; run `ringrift-node resume`"
+    live_items = [item for item in items if item.status in LIVE_WORK]
+    if playing_count := sum(not is_job_on_unreachable_node(state, state.jobs[item.job]) for item in live_items):
+        return f"{format_count(playing_count, 'job is', 'jobs are')} playing its games"
+    if pause := describe_test_pause(state, test):
+        return pause
+    if live_items:
+        return f"its games are on an unreachable node: {explain_item(live_items[0]).sentence}"
     if pending := next((item for item in items if item.status is WorkStatus.PENDING), None):
         return f"its next games are queued: {explain_item(pending).sentence}"
     config = state.config(state.index.growth_parents.get(test.spec.config, test.spec.config))
     if isinstance(test, Gauntlet) and config is not None and not config.enabled:
         return f"its config is paused; run `ringrift-node resume {state.index.root_config(test.spec.config)}`"
     return "none of its games are queued at the moment"
+
+
+def describe_test_pause(state: State, test: reviews.TwoPlayerTest) -> str:
+    """Name the pause that keeps a running test from starting jobs, or return an empty string if there is none."""
+    if not reviews.is_test_running(test):
+        return ""
+    if state.cluster.paused:
+        return "the cluster is paused; run `ringrift-node resume`"
+    if test.spec.config in state.paused_configs and is_pipeline_test(test):
+        return f"its config is paused; run `ringrift-node resume {state.index.root_config(test.spec.config)}`"
+    return ""
 
 
 def explain_tests_that_avoid_node(state: State, node: str) -> Iterator[Obstacle]:

@@ -24,6 +24,7 @@ from ringrift_cluster.diagnostics.node_survey import (
     append_node_remedy,
     find_node_restrictions,
     find_suspended_nodes,
+    is_job_on_unreachable_node,
     list_active_jobs_on_node,
     sample_evenly,
 )
@@ -38,7 +39,7 @@ from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.origins import is_pipeline_item
 from statemachine.query_results import Reason, Why
-from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
@@ -104,7 +105,8 @@ class SchedulingExplainer:
         if job.gang:
             message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"
             return self._explain_live_item(item, job, message)
-        message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
+        verb = "was last reported as" if is_job_on_unreachable_node(self._state, job) else "is"
+        message = f"{item.status} as job {job.job} on {job.peer}, which {verb} {job.actual}"
         if build := describe_build_job_waits_for(self._state, job):
             message += f" ({build})"
         if job.desired == "stop":
@@ -122,17 +124,20 @@ class SchedulingExplainer:
         if obstacle := find_input_transfer_obstacle(self._state, job):
             message += f"; {obstacle.detail}"
             reasons = (Reason(obstacle.code, 1, obstacle.detail),)
-        return Why(item.status, message + self._describe_wait_for_unreachable_node(job), reasons)
+        message += self._describe_wait_for_unreachable_node(job) or self._describe_possible_upload(job)
+        return Why(item.status, message, reasons)
+
+    def _describe_possible_upload(self, job: Job) -> str:
+        """Return a message suffix for a running job on an ephemeral node, which does not report its program's exit."""
+        if job.claim or job.actual is not Actual.RUNNING or not self._state.peers[job.peer].ephemeral:
+            return ""
+        return f"; {job.peer} is ephemeral, so the program may have ended while the node is still uploading its outputs"
 
     def _describe_wait_for_unreachable_node(self, first_job: Job) -> str:
         """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
         state = self._state
-        jobs = (
-            job
-            for job in gang_members.list_gang_members(state.jobs, first_job)
-            if job.actual in LIVE_JOB and not job.claim
-        )
-        unreachable_jobs = [job for job in jobs if state.peers[job.peer].status is not PeerStatus.ALIVE]
+        jobs = gang_members.list_gang_members(state.jobs, first_job)
+        unreachable_jobs = [job for job in jobs if is_job_on_unreachable_node(state, job)]
         if not unreachable_jobs:
             return ""
         job = max(unreachable_jobs, key=lambda job: lease_end_ms(job, state.peers))
@@ -354,7 +359,7 @@ class SchedulingExplainer:
         state, name = self._state, peer.peer
         obstacle = find_node_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
         if obstacle is not None:
-            obstacle = append_node_remedy(obstacle, name)
+            obstacle = append_node_remedy(obstacle, peer)
         elif not peer.facts.cpu_slots and not peer.facts.gpus:
             text = (
                 f"{name} offers no GPUs and no CPU slots; to add CPU slots, start it with `--cpu-slots N` or set"

@@ -102,7 +102,7 @@ class PlayerTest(Struct, frozen=True, kw_only=True):
     conditions: PlayingConditions | None
     #: The crashes, time losses, nodes and opening book behind the result.
     review: VerdictReview | None
-    #: What a running test is doing or waiting for. Only the response for a single test has it.
+    #: What a running test is doing or waiting for. In a list, it is set only for a test that is paused.
     progress: str = ""
 
     @property

@@ -19,7 +19,7 @@ from ringrift_cluster.api.reads import paginate, read_state, resolve_config_filt
 from ringrift_cluster.api.routes.abtests import build_abtest_view
 from ringrift_cluster.api.routes.gauntlets import build_gauntlet_page
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.waiting_tests import describe_test_progress
+from ringrift_cluster.diagnostics.waiting_tests import describe_test_pause, describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol import player_tests
 from ringrift_cluster.protocol.player_tests import (
@@ -80,14 +80,16 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
         kind, result = _classify_test(test)
         return query.config in ("", test.spec.config) and query.kind in ("", kind) and query.result in ("", result)
 
-    def read_page(state: State) -> tuple[_Snapshot, str]:
+    def read_page(state: State) -> tuple[_Snapshot, dict[str, str], str]:
         resolve_config_filter(state, query.config)
         tests = _collect_tests(state)
         page, after = paginate(tests, query, matches_query)
-        return _copy_tests(state, page, _name_tests(tests)), after
+        pauses = {get_test_name(test): describe_test_pause(state, test) for test in page}
+        return _copy_tests(state, page, _name_tests(tests)), pauses, after
 
-    snapshot, after = await read_state(call, read_page, query)
-    return PlayerTestList(snapshot.build_rows(), after)
+    snapshot, pauses, after = await read_state(call, read_page, query)
+    rows = [replace(row, progress=pauses[row.test_id]) for row in snapshot.build_rows()]
+    return PlayerTestList(rows, after)
 
 
 @router.get("/tests/{test_id:any}", dependencies=[READ])

@@ -56,7 +56,8 @@ def format_test_table(tests: Sequence[PlayerTest], now_ms: int, *, has_more: boo
 def _format_notes(tests: Sequence[PlayerTest]) -> Iterator[str]:
     for test in tests:
         cause = test.summary if test.result is PlayerTestResult.ABANDONED else ""
-        if note := "; ".join(filter(None, [format_summary_with_notes(cause, test.review), _format_faults(test)])):
+        parts = [format_summary_with_notes(cause, test.review), _format_faults(test), test.progress]
+        if note := "; ".join(filter(None, parts)):
             yield f"{test.name}: {escape_to_one_line(note)}"
 
 

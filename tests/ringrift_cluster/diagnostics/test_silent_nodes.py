@@ -1,16 +1,27 @@
-"""`why` says when an item leaves a node that has stopped sending heartbeats."""
+"""`why` does not present a node's last report as a current fact, and says when an item leaves a silent node."""
 
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import asdict
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.jobs import ReleaseJob
-from statemachine.commands.peers import RemovePeer
+from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
+from statemachine.schema.peers import STOPPING
 from statemachine.settings import Timing
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node
 from tests.support.messages import mentions
-from tests.support.state_machine import StateMachineCluster, assign_work, change_setting, given
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    change_setting,
+    define_template,
+    given,
+    join_node,
+    start_job,
+)
 
 TIMING = Timing(heartbeat_ms=2_000, suspect_after_ms=10_000, dead_after_ms=20_000, start_within_ms=60_000)
 RETIRE = "ringrift-node nodes retire gone"
@@ -39,3 +50,21 @@ def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, 
     else:
         cluster.advance_time(38_000, beating=["up"])
     assert cluster.status("w") == "pending"
+
+
+@pytest.mark.parametrize("report", [STOPPING, "no shim"])
+def test_only_a_report_of_stopping_points_to_the_check_for_clones(report: str) -> None:
+    cluster = given(define_template(), join_node("a", not_ready=report), add_work("w"))
+    node_explanation = SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"])
+    assert [reason.code for reason in node_explanation.reasons] == ["not_ready"]
+    for sentence in (node_explanation.sentence, explanation(cluster)):
+        assert ("timing.suspect_after_ms" in sentence) == (report == STOPPING)
+
+
+def test_only_a_started_job_on_an_ephemeral_node_may_be_uploading() -> None:
+    permanent = given(join_node("a"), add_work("w"), assign_work("w", "a"))
+    ephemeral = given(JoinEphemeralPeer(**asdict(join_node("a"))), add_work("w"), assign_work("w", "a"))
+    assert explanation(ephemeral) == explanation(permanent)
+    for cluster in (permanent, ephemeral):
+        cluster.apply_steps(start_job("w"))
+    assert explanation(ephemeral) != explanation(permanent)

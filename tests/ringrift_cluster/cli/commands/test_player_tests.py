@@ -67,6 +67,13 @@ def test_one_list_has_all_kinds_under_names_that_commands_accept(cli: Any, voter
     cli("tests", "list", "connect5", code=5)
 
 
+def test_the_list_names_the_pause_that_holds_a_running_test(cli: Any, client: Client) -> None:
+    cli(*START)
+    assert "ringrift-node resume" not in cli("tests")
+    cli("pause")
+    assert "ringrift-node resume" in cli("tests")
+
+
 def test_a_test_that_ran_out_of_games_names_the_limit_as_the_cause(cli: Any, client: Client) -> None:
     cli(*START)
     test = msgspec.structs.replace(
