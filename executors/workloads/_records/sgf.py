@@ -39,7 +39,7 @@ _RESIGNATION = re.compile(r"(r|res|resign\w*)?\.?", re.IGNORECASE)
 #: In an unknown encoding, this backslash may be the second byte of a character.
 _DOUBTFUL_ESCAPE = re.compile(r"[^\x00-\x7f]\\\]")
 #: A value that was cut off ends with the first property of the next game.
-_SWALLOWED_START = re.compile(rb"\(\s*+;\s*+[A-Za-z]++\[[^\[\]]*+\Z")
+_SWALLOWED_START = re.compile(r"\(\s*+;\s*+[A-Za-z]++\[[^\[\]]*+\Z")
 _DRAWS = ("0", "draw", "jigo", "d")
 _TERRITORY_RULES = re.compile(r"jap|jp|kor", re.IGNORECASE)
 #: Counting territory instead of area changes the margin by this much.
@@ -90,6 +90,8 @@ def _find_end_of_game(text: str, start: int) -> int | None:
     """Return the end of the game, or the start of the next game if this one was cut off."""
     depth = 0
     branch_start = start
+    swallowed_start = None
+    seen_root_properties: set[str] = set()
     for count, match in enumerate(_TOKEN.finditer(text, start)):
         word = match[0]
         if word == "(":
@@ -97,8 +99,17 @@ def _find_end_of_game(text: str, start: int) -> int | None:
             branch_start = match.start()
         elif word == ")":
             depth -= 1
-        elif word in _ROOT_PROPERTIES and branch_start > start:
-            return branch_start
+        elif word == ";":
+            swallowed_start = None
+        elif word in _ROOT_PROPERTIES:
+            # A comment may contain "(;", but a valid game never repeats a root property.
+            if swallowed_start is not None and word in seen_root_properties:
+                return swallowed_start
+            if branch_start > start:
+                return branch_start
+            seen_root_properties.add(word)
+        elif "(" in word and (next_game := _SWALLOWED_START.search(text, match.start(), match.end() - 1)):
+            swallowed_start = next_game.start()
         check_game_size(match.end() - start, depth, count)
         if not depth:
             return match.end()
@@ -149,8 +160,8 @@ def _parse_main_line(text: str) -> list[_Node]:
     first_move = next((index for index, node in enumerate(nodes) if "B" in node or "W" in node), len(nodes))
     if any(name in node for node in nodes[first_move + 1 :] for name in _ROOT_PROPERTIES):
         raise SkippedGameError(Reason.UNREADABLE, "another game begins among the moves")
-    if any(_SWALLOWED_START.search(value) for node in nodes for values in node.values() for value in values):
-        raise SkippedGameError(Reason.UNREADABLE, "another game begins within a property")
+    if any(_SWALLOWED_START.search(value.decode()) for node in nodes for values in node.values() for value in values):
+        raise SkippedGameError(Reason.UNREADABLE, "another game begins within a property, and is skipped too")
     if any("" in node for node in nodes):
         raise SkippedGameError(Reason.UNREADABLE, "the name of a property has no capital letter")
     for name in ("SZ", "KM", "RE"):

@@ -112,7 +112,7 @@ def test_a_record_is_read_as_it_was_played(tmp_path: Path, rules: str, content: 
         ("chess", f"{CHESS_TAGS}1. e4 e5 3. Nf3 Nc6 1-0", Reason.UNREADABLE),
         ("chess", f"{CHESS_TAGS}1. e4 {{Black forfeits on time}} 1-0\n", Reason.FORFEIT),
         ("chess", "4. d4 d5 1-0", Reason.INCOMPLETE),
-        (GO, f"{ROOT}RE[B+R]PB[Al\n{ROOT}{MOVES})", Reason.UNREADABLE),
+        (GO, f"(;GM[1]RE[B+R]PB[Al\n{ROOT}{MOVES})", Reason.UNREADABLE),
         (GO, GO_GAME.replace("RE", "RE[B+R]RE"), Reason.UNREADABLE),
         (GO, GO_GAME.replace(";B[];W", ";b[];w"), Reason.UNREADABLE),
         (GO, f"{ROOT}RE[B+R];B[aa]C[\u80fd];W[bb]C[\u80fd];B[cc];W[dd])".encode("cp932"), Reason.UNREADABLE),
@@ -164,12 +164,19 @@ def test_a_compressed_file_is_read_and_a_truncated_one_is_reported(tmp_path: Pat
 
 
 @pytest.mark.parametrize("chunk_characters", [1, 7, 1_000])
+@pytest.mark.parametrize("ending", [";B[aa];W[bb]", ";B[aa]C[a (; b", ";B[aa](;W[bb]C[a", ";B[a", "PB[Al"])
 def test_a_game_that_was_cut_off_does_not_continue_in_the_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chunk_characters: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chunk_characters: int, ending: str
 ) -> None:
     monkeypatch.setattr(sgf, "_CHUNK_CHARACTERS", chunk_characters)
-    imported = import_content(tmp_path, GO, f"{ROOT}RE[B+R];B[aa];W[bb]\n{GO_GAME}{ROOT}RE[B+R];B[cc])")
+    imported = import_content(tmp_path, GO, f"{ROOT}RE[B+R]{ending}\n{GO_GAME}{ROOT}RE[B+R];B[cc])")
     assert (imported.lines, imported.report.left_out) == ([f"{LINE} 0-1", "C3 1-0"], {Reason.UNREADABLE: 1})
+
+
+@pytest.mark.parametrize("comment", ["(;", "(;GM[1", "(;B[aa", r"(;GM[1\]FF[4\]SZ[5\];B[aa\])"])
+def test_a_comment_of_a_valid_game_does_not_start_another_game(comment: str) -> None:
+    games = [f"(;GM[1]C[{comment}]FF[4]SZ[5]{MOVES})", f"{ROOT};B[aa]C[{comment}];W[bb])", GO_GAME]
+    assert [text for _, text in sgf.split_games(io.StringIO("".join(games)))] == games
 
 
 def test_pgn_games_need_neither_blank_lines_nor_tags_between_them(tmp_path: Path) -> None:
