@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from tests.support.release_check.catalog import CHECK_VARIABLES, ROOT, Plan, build_release_plan
-from tests.support.release_check.checkout import CheckoutError, read_clean_commit
+from tests.support.release_check.checkout import CheckoutError, read_clean_commit, read_commit
 from tests.support.release_check.record import format_summary, load_record
 from tests.support.release_check.runner import Runner
 
@@ -32,7 +32,7 @@ def main(
     if names := [name for name in CHECK_VARIABLES if name in os.environ]:
         parser.error(f"the release check has fixed options; unset {', '.join(names)}, or run a single make target")
     try:
-        commit = read_clean_commit(checkout)
+        commit = read_commit(checkout) if options.list else read_clean_commit(checkout)
     except CheckoutError as error:
         parser.error(str(error))
     plan = build_plan(commit)

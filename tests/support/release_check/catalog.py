@@ -90,17 +90,17 @@ def build_release_plan(commit: str) -> Plan:
         define_check("simulate-scheduling"),
         define_check("test-fuzz", EXAMPLES=10),
         define_check("test-gpu", require_programs("cc")),
-        define_check("test-slow", require_programs("etcd")),
+        define_check("test-slow", require_programs("etcd", "sshd")),
         define_check("test-engines", require_programs(*_ENGINES)),
         define_check("test-learning"),
-        define_check("test-races", REPEAT=2, LOAD=0),
+        define_check("test-races", require_programs("sshd"), REPEAT=2, LOAD=0),
     )
     # The real processes of this lane mostly wait.
     processes = (
         define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
         define_check("test-chaos", network.missing, SEED=seed, ITEMS=200, JOBS=1),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
-        define_check("test-fleet-lifecycle", require_no_systemd, JOBS=1),
+        define_check("test-fleet-lifecycle", require_no_systemd, require_programs("sshd"), JOBS=1),
         define_check("test-tutorials", require_root, require_programs("unshare", "nsenter", "ip", "curl")),
         define_check("test-dashboard", require_programs("npm", "chromedriver", _BROWSER), JOBS=1),
         define_check("docs", require_programs("npm")),

@@ -10,11 +10,16 @@ class CheckoutError(Exception):
     """The files of the checkout are not those of one commit."""
 
 
+def read_commit(directory: Path) -> str:
+    """Return the commit that is checked out. Raises CheckoutError if there is none."""
+    return _run_git(directory, "rev-parse", "HEAD")
+
+
 def read_clean_commit(directory: Path) -> str:
     """Return the commit that is checked out. Raises CheckoutError if there is none, or if files differ from it."""
     if changes := _run_git(directory, "status", "--porcelain", "--untracked-files=normal"):
         raise CheckoutError(f"results are recorded for a commit, but files differ; commit or stash them:\n{changes}")
-    return _run_git(directory, "rev-parse", "HEAD")
+    return read_commit(directory)
 
 
 def require_commit(directory: Path, expected_commit: str) -> None:

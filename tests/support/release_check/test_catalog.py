@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import sys
 from itertools import chain
 from pathlib import Path
@@ -95,3 +96,10 @@ def test_a_requirement_names_what_is_missing(monkeypatch: pytest.MonkeyPatch) ->
     for user_id in (0, 1000):
         monkeypatch.setattr(os, "geteuid", lambda user_id=user_id: user_id)
         assert bool(require_root()) == bool(user_id)
+
+
+def test_the_checks_that_start_openssh_report_a_missing_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
+    checks = {check.name: check for check in build_release_plan("0" * 40).checks}
+    for name in ("test-slow", "test-races", "test-fleet-lifecycle"):
+        assert "sshd" in checks[name].find_skip_reason()

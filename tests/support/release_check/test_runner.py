@@ -163,7 +163,8 @@ def test_a_run_whose_result_would_be_unreliable_is_refused(
     assert not list_runs(project)
 
 
-def test_the_list_runs_nothing(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_list_runs_nothing_and_allows_changed_files(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (project / "conftest.py").touch()
     assert main(["--list"], lambda commit: Plan([FIRST], [[GOOD]]), project) == 0
     assert {"first", "good"} <= set(capsys.readouterr().out.split())
     assert not list_runs(project)
