@@ -12,6 +12,7 @@ from ringrift_cluster.controllers.work_defaults import list_unused_names
 from ringrift_cluster.protocol.setting_fields import PARAMS, list_stage_paths
 from statemachine import queries
 from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.settings.branches import STEPS, STEPS_SCHEDULE
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -63,6 +64,32 @@ def list_unused_parameter_warnings(state: State, setting: str, path: str, names:
         f"spec.json{known_names_hint(name, used_names) or '; add the placeholder to its command'}"
         for name in list_unused_names(template, names)
     ]
+
+
+def list_scheduled_parameter_warnings(state: State, setting: str, path: str, names: Collection[str]) -> list[str]:
+    """Return a warning for each parameter that is written to `path` of a setting, but that a schedule overrides."""
+    warnings = []
+    for key, config in state.configs().items():
+        if key in state.branches and setting != f"config/{key}":
+            continue  # The warnings for its parent would be repeated.
+        for stage, rules in (("selfplay", config.selfplay), ("training", config.training)):
+            params_path = f"{stage}.stage.{PARAMS}"
+            sources = ((f"config/{key}", params_path), (f"template/{rules.stage.template}", "defaults"))
+            if (setting, path) not in sources:
+                continue
+            for name in names:
+                if schedule := _find_schedule_of_parameter(config, stage, name):
+                    remedy = f"run `ringrift-node configs set {key} {params_path}.{name}=VALUE`"
+                    warnings.append(f"{schedule} of {key} overrides {name}; to use a fixed value instead, {remedy}")
+    return warnings
+
+
+def _find_schedule_of_parameter(config: GameConfig, stage: str, name: str) -> str:
+    """Return the path of the field that sets a stage's parameter now or after more games, or "" if there is none."""
+    if f"{stage}.stage.{PARAMS}.{name}" == STEPS and config.training.steps_per_thousand_games:
+        return f"training.{STEPS_SCHEDULE}"
+    schedule = config.training.params_by_games if stage == "training" else config.selfplay.params_by_games
+    return f"{stage}.params_by_games" if any(name in params for params in schedule.values()) else ""
 
 
 def _find_receiving_template_name(state: State, setting: str, path: str) -> str:

@@ -355,7 +355,7 @@ def apply_best_parameters(
 ) -> None:
     """Write a search's best parameters to a setting.
 
-    The command warns about parameters that the template does not use.
+    The command warns about parameters that the template does not use, or that a schedule overrides.
     """
     outcome = call.client.search_apply(search, setting, path)
     call.emit(outcome, partial(format_changed_setting, f"applied the best parameters of {search} to {setting}"))

@@ -13,7 +13,10 @@ from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.config_warnings import list_unused_parameter_warnings
+from ringrift_cluster.api.admission.config_warnings import (
+    list_scheduled_parameter_warnings,
+    list_unused_parameter_warnings,
+)
 from ringrift_cluster.api.admission.work import (
     apply_config_defaults,
     build_add_work_command,
@@ -334,7 +337,8 @@ async def apply_best_parameters(call: CurrentCall, body: Body[SearchApply]) -> S
     """Write a search's best parameters to a cluster setting.
 
     These are the parameters in `optimum` if the search has one, and otherwise those in `best`. Other parameters in the
-    setting are preserved. A parameter that the template does not use is written too, with a warning.
+    setting are preserved. A parameter that the template does not use, or that a schedule overrides, is written too,
+    with a warning.
     """
     command, warnings = await read_state(call, lambda state: _build_best_parameters_setting_change(state, body))
     outcome = await commit_command(call, command)
@@ -365,4 +369,6 @@ def _build_best_parameters_setting_change(state: State, body: SearchApply) -> tu
     target |= params
     text = msgspec.json.encode(value).decode()
     command = ChangeSetting(body.setting, text, expected_version=setting.version, by=f"search {body.search_id}")
-    return command, list_unused_parameter_warnings(state, body.setting, body.path, params)
+    warnings = list_unused_parameter_warnings(state, body.setting, body.path, params)
+    warnings += list_scheduled_parameter_warnings(state, body.setting, body.path, params)
+    return command, warnings

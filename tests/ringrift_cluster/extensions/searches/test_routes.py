@@ -157,3 +157,25 @@ async def test_parameters_are_written_only_where_a_setting_has_a_place_for_them(
     for path in ("argv", "argv.x", "nonsense"):
         assert_refused(await apply(path=path), 400, path)
     assert (await apply()).is_success
+
+
+@pytest.mark.parametrize("stage", ["selfplay", "training"])
+async def test_applying_a_value_that_a_schedule_overrides_gives_a_warning(
+    client: httpx.AsyncClient, replica: MemoryReplica, stage: str
+):
+    await client.post("/cmaes/start", json={"search_id": "s", "space": {"x": {"low": 0, "high": 1}}})
+    replica.commit_commands(BeginGeneration("s", 1, (("0.5",),), ""))
+    await client.post("/cmaes/report", json={"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1})
+    config = replica.machine.state.config("hex8_2p")
+    rules = getattr(config, stage)
+    targets = [("config/hex8_2p", f"{stage}.stage.params"), (f"template/{rules.stage.template}", "defaults")]
+
+    async def count_warnings(schedule: dict[int, dict[str, str]]) -> list[int]:
+        new_config = replace(config, **{stage: replace(rules, params_by_games=schedule)})
+        replica.commit_commands(change_setting("config/hex8_2p", new_config))
+        bodies = [{"search_id": "s", "setting": setting, "path": path} for setting, path in targets]
+        return [len((await client.post("/cmaes/apply", json=body)).json().get("warnings", ())) for body in bodies]
+
+    await count_warnings({})  # Once the template has a default for `x`, the parameter no longer counts as unused.
+    assert await count_warnings({1_000: {"y": "1"}}) == [0, 0]
+    assert await count_warnings({1_000: {"x": "1"}}) == [1, 1]
