@@ -84,8 +84,8 @@ export const GENERATION_AXIS = {
   ticks: (from, to, maxTicks) => roundValues(from, to, 1.5 * maxTicks).filter(Number.isInteger).map((generation) => [generation, `g${generation}`]),
   end: "",
 };
-export const machineHoursAxis = (unit) => ({
-  describe: (hours) => `after ${Number(hours.toPrecision(3))} ${unit}`,
+export const machineHoursAxis = {
+  describe: (hours) => `after ${Number(hours.toPrecision(3))} machine hours`,
   ticks: (from, to, maxTicks) => toTicks(roundValues(from, to, maxTicks)),
-  end: unit,
-});
+  end: "machine hours",
+};

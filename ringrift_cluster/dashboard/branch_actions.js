@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { post, read } from "./api.js";
-import { branchAddress, isGame, machineHoursUnit } from "./branch_groups.js";
+import { branchAddress, isGame } from "./branch_groups.js";
 import { store } from "./polling.js";
 import { shortenDigests } from "./text.js";
 import { configNames, definitionList, tabLinks } from "./widgets.js";
@@ -84,7 +84,7 @@ export async function startBranchDialog(requestedParent, actionForm) {
       actionForm("Start branch", start, { needsReason: false, fields: [
         h("label", null, "Name", h("input", { name: "name", required: true, autocomplete: "off" })),
         h("label", null, "Changed settings, one FIELD=VALUE per line", h("textarea", { name: "changes", rows: 3, required: true, placeholder: "training.stage.params.learning_rate=0.002" })),
-        h("label", null, `Budget per run in ${machineHoursUnit()} (0: no limit)`, h("input", { name: "hours", type: "number", min: 0, step: "any", value: 0, required: true })),
+        h("label", null, "Budget per run in machine hours (0: no limit)", h("input", { name: "hours", type: "number", min: 0, step: "any", value: 0, required: true })),
         h("label", null, "Runs", h("input", { name: "runs", type: "number", min: 1, value: 1, required: true })),
       ] }),
       h("details", { unmanaged: true }, h("summary", null, `Settings of ${parent}`), definitionList(flattenSettings(settings))),

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { machineHoursAxis } from "./axes.js";
 import { cardWidth } from "./cards.js";
 import { chart, chartWithLegend } from "./chart.js";
-import { branchAddress, machineHoursUnit } from "./branch_groups.js";
+import { branchAddress } from "./branch_groups.js";
 import { championHistory, describeRatedPeriod, isRollback } from "./champions.js";
 import { MIN_ELO_BAND_ROOM } from "./elo_chart.js";
 import { store } from "./polling.js";
@@ -49,7 +49,7 @@ function branchChart(parent, runs, options, draw) {
   const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index]))];
   const hasRollback = lines.some((line) => line.points.some((point) => point.ringed && point.x >= 0));
   return [
-    draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis(machineHoursUnit()), empty: "No rated champion yet", minBandRoom: MIN_ELO_BAND_ROOM, ...options }),
+    draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis, empty: "No rated champion yet", minBandRoom: MIN_ELO_BAND_ROOM, ...options }),
     hasRollback && h("p", { class: "dim" }, "A ring marks a rollback."),
   ];
 }

@@ -2,7 +2,6 @@
 // the dashboard does not list it as a separate game.
 
 import { h } from "./dom.js";
-import { store } from "./polling.js";
 import { pluralize } from "./text.js";
 
 /** Look up a config in `status.branches`. Return {parent, name, running}, or null if the config is not a branch. */
@@ -26,9 +25,6 @@ export function groupByGame(rows, branches) {
   return [...Map.groupBy(rows, (row) => parentGame(row.config, branches))].flatMap(([game, gameRows]) =>
     [false, true].map((isBranchGroup) => ({ game, branches: isBranchGroup, rows: gameRows.filter((row) => isGame(row.config, branches) !== isBranchGroup) }))).filter((group) => group.rows.length);
 }
-
-/** Return the unit of machine time, which the API calls GPU-hours even in a cluster without GPUs. */
-export const machineHoursUnit = () => (store.nodes?.summary.capacity.unit === "CPU slot" ? "machine-hours" : "GPU-hours");
 
 export const branchesAddress = (game) => `#branches/${encodeURIComponent(game)}`;
 export const branchAddress = ({ parent, name }) => `${branchesAddress(parent)}/${encodeURIComponent(name)}`;

@@ -6,7 +6,7 @@ import { h, table, withInlineCode } from "./dom.js";
 import { withParams } from "./address.js";
 import { badge } from "./badges.js";
 import { branchCharts } from "./branch_curves.js";
-import { branchAddress, branchesAddress, machineHoursUnit } from "./branch_groups.js";
+import { branchAddress, branchesAddress } from "./branch_groups.js";
 import { hasScope, readCached } from "./polling.js";
 import { capitalize, formatList, join, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
 
@@ -18,13 +18,12 @@ const sum = (runs, field) => runs.reduce((total, run) => total + run[field], 0);
 /** Return a run's name without the prefix of its parent config. */
 const runName = (branch, run) => run.branch.slice(branch.parent.length + 1);
 
-/** Describe the machine time of some runs, such as "12 of 40 GPU-hours". */
+/** Describe the machine time of some runs, such as "12 of 40 machine hours". */
 export function describeUsage(runs) {
   const budgetHours = sum(runs, "promised_gpu_hours");
-  return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} ${machineHoursUnit()}`;
+  return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} machine hours`;
 }
 
-const formatSpent = ({ spent }) => spent.replace("GPU hour", machineHoursUnit().slice(0, -1));
 const statusBadge = (status) => (status === "taken over" ? badge("promoted") : badge(status));
 const statusBadges = ({ runs }) => [...new Set(runs.map((run) => run.status))].map((status) => [" ", statusBadge(status)]);
 
@@ -98,7 +97,7 @@ function roundsSection(population) {
     h("h2", null, rounds.length ? `${capitalize(spellNumber(rounds.length))} ${rounds.length === 1 ? "round" : "rounds"} of matches` : "The members have not played each other yet"),
     h("p", { class: "dim" }, `Population-based training (experimental) varies ${formatRanges(population)}. Elo is relative to the mean of all members, and ± is the 95 % confidence interval.`),
     rounds.length > 0 && table(["After", "Members, strongest first", "Outcome"], [...rounds].reverse().filter((round, index, all) => round.members.length || !index || all[index - 1].members.length).map((round) => [
-      `${formatHours(round.gpu_hours)} ${machineHoursUnit()}`,
+      `${formatHours(round.gpu_hours)} machine hours`,
       round.members.length ? h("ul", null, round.members.map((member) => h("li", null, `${member.branch.split(".").at(-1)} ${signed(member.elo)} ± ${number(margin95(member.stderr))}`, h("span", { class: "dim" }, formatSettings(member.settings))))) : "no matches up to this round: all members had the same champion, or no games were played",
       round.weakest ? `${round.weakest.split(".").at(-1)} restarted from ${round.strongest.split(".").at(-1)} with ${formatSettings(round.settings)}` : "no member was replaced",
     ])));
@@ -110,8 +109,8 @@ function branchDetails(branch) {
   const changedSettings = differences(branch);
   const hasRunActions = runs.length > 1 && hasScope("admin");
   return [
-    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${formatSpent(first)} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
-    others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${formatSpent(comparison)} each: ${comparison.sentence}`))),
+    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
+    others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`))),
     !population && changedSettings.length > 0 && h("section", { class: "card differs" }, h("h2", null, "Changed settings"),
       table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
     population && roundsSection(population),

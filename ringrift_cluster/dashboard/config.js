@@ -9,7 +9,7 @@ import { championHistory, explainPeriodMarks } from "./champions.js";
 import { pauseButton, ratingSummary } from "./config_cards.js";
 import { parametersCard } from "./config_parameters.js";
 import { modelButton } from "./download.js";
-import { branchesAddress, branchesLink, isGame, machineHoursUnit, parentGame } from "./branch_groups.js";
+import { branchesAddress, branchesLink, isGame, parentGame } from "./branch_groups.js";
 import { asValidationLine, lossCurves } from "./curves.js";
 import { PROGRESS_AXES, axisButtons, championLine, championProgressLine, eloChart, rangeButtons, selectProgressRange } from "./elo_chart.js";
 import { withJobLinks } from "./job_names.js";
@@ -33,7 +33,7 @@ function schedulingDetails(schedule) {
   return [
     ["Self-play share", `${percent(schedule.had)} recently, target ${percent(schedule.wanted)}; ${pluralize(schedule.running, "active job")}`],
     ["Priority", terms.filter(([, value]) => value).map(([name, value]) => `${signed(value, Number.isInteger(value) ? 0 : 1)} ${name}`).join("  ")],
-    ["Elo gain", schedule.elo_per_gpu_hour !== null && `${signed(schedule.elo_per_gpu_hour, 1)} ± ${margin95(schedule.error).toFixed(1)} Elo per ${machineHoursUnit().slice(0, -1)} (95 % CI)`],
+    ["Elo gain", schedule.elo_per_gpu_hour !== null && `${signed(schedule.elo_per_gpu_hour, 1)} ± ${margin95(schedule.error).toFixed(1)} Elo per machine hour (95 % CI)`],
   ];
 }
 

@@ -142,11 +142,11 @@ class BranchRun(Struct, frozen=True):
     control: bool
     #: The settings in which the run differs from its parent.
     differences: list[OwnSetting]
-    #: GPU-hours that the run has used.
+    #: Machine hours that the run has used.
     gpu_hours: float
-    #: The run's budget in GPU-hours. 0 means no limit.
+    #: The run's budget in machine hours. 0 means no limit.
     promised_gpu_hours: float
-    #: GPU-hours that the parent had used when this run started. The totals of the run's models include them.
+    #: Machine hours that the parent had used when this run started. The totals of the run's models include them.
     start_gpu_hours: float
     #: Number of games played since the run started.
     games: int
@@ -195,7 +195,7 @@ class RatedMember(Struct, frozen=True):
 class PopulationRound(Struct, frozen=True):
     """The results of one round of matches between population members, and the resulting replacement."""
 
-    #: GPU-hours that the population had used by this round.
+    #: Machine hours that the population had used by this round.
     gpu_hours: float
     #: Strongest first. Empty if all members had the same champion or no games were played.
     members: list[RatedMember]

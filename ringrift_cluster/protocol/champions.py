@@ -44,7 +44,7 @@ class ChampionPeriodView(Struct, frozen=True, omit_defaults=True):
     is_inferred: bool = False
     #: False if the period started at an unknown time before `started_at_ms`.
     is_start_exact: bool = True
-    #: GPU-hours that the config had used when the period started. Omitted if not known.
+    #: Machine hours that the config had used when the period started. Omitted if not known.
     gpu_hours: float | None = None
     #: The model's current rating. Only `GET /elo/champions` includes it, for models that have played.
     elo: float | None = None

@@ -55,7 +55,7 @@ class Generation(Struct, frozen=True):
     created_at_ms: int
     #: The start of the model's latest period as champion, by promotion or rollback. 0 if it was never champion.
     promoted_at_ms: int
-    #: GPU-hours that the config had used at the model's promotion, measured as for experiment branches.
+    #: Machine hours that the config had used at the model's promotion, measured as for experiment branches.
     gpu_hours: float = 0
     #: The config's total number of games when the model was created, including imported and inherited games.
     games_seen: int | None = None

@@ -35,13 +35,13 @@ class ConfigShare(Struct, frozen=True):
     weight: float
     #: The priority term for recent Elo gain, from 0 to 3.
     elo: float
-    #: The priority term for Elo gain per GPU-hour relative to the other configs, from -2 to 3.
+    #: The priority term for Elo gain per machine hour relative to the other configs, from -2 to 3.
     curriculum: float
     #: The priority term from the config's `boost` setting.
     boost: float
     #: The priority term that grows while the config has no self-play jobs, from 0 to 5.
     starvation: float
-    #: Recent Elo gain per GPU-hour of all the config's jobs. Null if there is too little data.
+    #: Recent Elo gain per machine hour of all the config's jobs. Null if there is too little data.
     elo_per_gpu_hour: float | None
     #: The standard error of `elo_per_gpu_hour`.
     error: float | None

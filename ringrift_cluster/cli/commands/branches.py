@@ -55,7 +55,7 @@ _HOUR_MS = 3_600_000
 
 
 def parse_gpu_hours(text: str) -> float:
-    """Parse a budget in GPU hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
+    """Parse a budget in machine hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
     budget = parse_numeric_argument(text)
     if budget < MIN_GPU_HOURS:
         raise click.BadParameter(f"{text!r} is less than the minimum of {MIN_GPU_HOURS} hours.")
@@ -81,7 +81,7 @@ def start_experiment_branch(
         Option(
             parser=parse_gpu_hours,
             metavar="HOURS",
-            help="Budget per run, in hours on the fastest machine. Default: run until cancelled.",
+            help="Budget per run, in machine hours on the fastest device. Default: run until cancelled.",
         ),
     ] = None,
     runs: Annotated[
@@ -124,9 +124,9 @@ def _format_branch_start_message(
     if not result.gpu_hours:
         budget = ", until cancelled"
     elif len(runs) > 1:
-        budget = f" of {format_amount(result.gpu_hours, 'GPU hour')} each"
+        budget = f" of {format_amount(result.gpu_hours, 'machine hour')} each"
     else:
-        budget = f" of {format_amount(result.gpu_hours, 'GPU hour')}"
+        budget = f" of {format_amount(result.gpu_hours, 'machine hour')}"
     others = " and its other branches" if result.sharing > len(runs) + 1 else ""
     sharing = f"{result.sharing} configs, including the parent{others}, share the parent's machines equally"
     yield f"{format_count(len(runs), 'run')}{budget}; {sharing}"
@@ -149,7 +149,7 @@ def start_population_training(
         Option(
             parser=parse_gpu_hours,
             metavar="HOURS",
-            help="Total budget for all members, in hours on the fastest machine.",
+            help="Total budget for all members, in machine hours on the fastest device.",
         ),
     ],
     size: Annotated[int, Option(help="Number of branches in the population.", min=2, max=MAX_MEMBERS)] = 4,
@@ -171,7 +171,8 @@ def _format_population_start_message(result: PopulationStarted, config: str, nam
     yield Table(["member", *fields], [(member, *values.values()) for member, values in result.members.items()])
     if result.repeat:
         yield "the population already exists; no new members were started"
-    yield f"{format_count(len(result.members), 'member')} with {format_amount(result.gpu_hours, 'GPU hour')} in total"
+    budget = format_amount(result.gpu_hours, "machine hour")
+    yield f"{format_count(len(result.members), 'member')} with {budget} in total"
     yield "population-based training is experimental: it has not yet beaten a well-chosen fixed setting"
     yield f"ringrift-node branch show {config} {name}"
 
@@ -183,12 +184,12 @@ def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) ->
     cells = {
         "status": _format_run_statuses,
         "differs": lambda row: ", ".join(_format_overridden_settings(row)),
-        "GPU_hours": lambda row: Quantity(
+        "machine_hours": lambda row: Quantity(
             _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
         ),
         "reading": lambda row: row.readings[0].sentence if row.readings else row.next,
     }
-    columns = "branch=name config=parent status GPU_hours +differs reading"
+    columns = "branch=name config=parent status machine_hours +differs reading"
     call.emit_list(page, columns, cells, config=config, empty="no branches")
 
 
@@ -204,7 +205,7 @@ def _format_overridden_settings(row: BranchView) -> Iterable[str]:
 
 
 def _format_gpu_hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
-    """Format the GPU hours that the runs have used, followed by their budget if they have one."""
+    """Format the machine hours that the runs have used, followed by their budget if they have one."""
     budget = shared_budget or sum(run.promised_gpu_hours for run in runs)
     return f"{sum(run.gpu_hours for run in runs):.3g}{f'/{budget:g}' if budget else ''}"
 
@@ -247,7 +248,7 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
             ],
         )
     yield Table(
-        ["run", "status", "GPU hours", "games", "champion", "reason"],
+        ["run", "status", "machine hours", "games", "champion", "reason"],
         [
             (run.branch, run.status, Quantity(_format_gpu_hours([run])), run.games, _format_champion(run), run.reason)
             for run in branch.runs
@@ -265,7 +266,7 @@ def _format_population_round_history(row: PopulationView) -> Iterable[Printable]
         yield f"varies {path}={text}"
     for round_ in row.rounds:
         remark = "" if round_.members else ": all members had the same champion, or no games were played"
-        yield f"after {format_amount(round_.gpu_hours, 'GPU hour', digits=3)}{remark}"
+        yield f"after {format_amount(round_.gpu_hours, 'machine hour', digits=3)}{remark}"
         if round_.members:
             members = [
                 (member.branch, f"{member.elo:+}", format_margin_of_error(member.stderr), *member.settings.values())

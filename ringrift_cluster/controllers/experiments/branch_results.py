@@ -52,7 +52,7 @@ MACHINE_TIME, COST = "machine time", "cost"
 Measure = Callable[[Spent], float]
 MEASURES: dict[str, Measure] = {MACHINE_TIME: lambda spent: spent.machine_ms, COST: lambda spent: spent.cent_ms}
 FORMATTERS: dict[str, Callable[[float], str]] = {
-    MACHINE_TIME: lambda used: format_amount(used / HOUR_MS, "GPU hour", digits=3),
+    MACHINE_TIME: lambda used: format_amount(used / HOUR_MS, "machine hour", digits=3),
     COST: lambda used: format_amount(used / HOUR_MS, "cent", digits=3),
 }
 
@@ -100,7 +100,7 @@ class ExperimentComparison(Struct, frozen=True):
 
     #: The basis of the comparison: `machine time` or `cost`.
     at: str
-    #: The amount that each run has used since it started, such as "12 GPU hours".
+    #: The amount that each run has used since it started, such as "12 machine hours".
     spent: str
     comparison: EloComparisonResult
     #: The two models that were compared. Empty if several runs were compared.
@@ -219,7 +219,7 @@ def describe_next_step(
         return f"{group.name} still uses its initial champion. The comparison starts when it promotes its own model."
     if running:
         hours = running[0].spec.machine_ms / HOUR_MS
-        until = f"until each run has used {format_amount(hours, 'GPU hour')}" if hours else "until it is stopped"
+        until = f"until each run has used {format_amount(hours, 'machine hour')}" if hours else "until it is stopped"
         return f"The experiment continues {until}."
     if comparison.verdict == "better" and all(run.taken_over is None for run in group.runs):
         command = f"ringrift-node branch promote {group.parent} {group.name} --reason TEXT"

@@ -127,7 +127,7 @@ def compare_mean_elo_of_runs(
     """Test whether a branch's settings train better than its parent's, using several runs per side.
 
     Each run is represented by one score (see `average_elo_over_end_of_run`). `spent` describes the usage of each run,
-    such as "40 GPU hours".
+    such as "40 machine hours".
 
     Without `earlier`, the result is Welch's interval. `earlier` holds one group of scores for each earlier experiment.
     The variance is then pooled over all groups, but is at least that of the compared runs, and two runs per side can be

@@ -54,7 +54,8 @@ def describe_next_step(population: Population, *, running: bool, taken_over: boo
         last_round = population.rounds[-1].number if population.rounds else 0
         hours = population.spec.machine_ms / HOUR_MS
         next_round_hours = hours * (last_round + 1) / ROUNDS
-        return f"The next round of matches starts after {next_round_hours:.3g} of {format_amount(hours, 'GPU hour')}."
+        budget = format_amount(hours, "machine hour")
+        return f"The next round of matches starts after {next_round_hours:.3g} of {budget}."
     if not population.is_over:
         return "The final round of matches will determine the strongest member."
     strongest = build_round_history(population).strongest

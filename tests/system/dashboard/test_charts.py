@@ -72,7 +72,7 @@ def test_time_and_step_labels_are_distinct_at_any_range(page: Page, zone: str) -
         span = 10 ** rng.uniform(0, 11.5)
         start = end_of_summer_time_ms - span * rng.random()
         cases.append((start, start + span, rng.uniform(2, 12)))
-    function = """(axes, range) => [axes.TIME_AXIS, axes.STEP_AXIS, axes.machineHoursAxis('h')]
+    function = """(axes, range) => [axes.TIME_AXIS, axes.STEP_AXIS, axes.machineHoursAxis]
       .map((axis) => axis.ticks(...range).map(([, label]) => label))"""
     page.browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": zone})
     try:

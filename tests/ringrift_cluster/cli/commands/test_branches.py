@@ -160,7 +160,7 @@ def test_a_budget_of_one_hour_is_singular(cli: Cli) -> None:
         cli("show", GAME, "population"),
     ]
     for output in outputs:
-        assert re.findall(r"\b1 GPU (hours?)", output) == ["hour"]
+        assert re.findall(r"\b1 machine (hours?)", output) == ["hour"]
 
 
 def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken_over(cli: Cli, fleet: Fleet) -> None:
