@@ -139,9 +139,9 @@ class ReasonCode(TextEnum):
     TEST_ENDED = "test_ended"
     #: The opening book has no more openings for the item or test.
     BOOK_EXHAUSTED = "book_exhausted"
-    #: An operator has cancelled the gating match.
+    #: An operator has cancelled the gating test.
     CANCELLED = "cancelled"
-    #: The opponent of the gating match failed to play against itself.
+    #: The opponent of the gating test failed to play against itself.
     CALIBRATION_FAILED = "calibration_failed"
     #: The candidate scored at least three standard errors below a model that is as strong as its opponent.
     CLEAR_LOSS = "clear_loss"

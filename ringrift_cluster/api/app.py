@@ -51,7 +51,7 @@ TAGS = {
     "models": "Trained models: candidates, champions and former champions.",
     "games": "Recorded games, and interactive games against models.",
     "tests": "Gating tests, regression tests and A/B tests in one form.",
-    "gauntlets": "Gating matches: sequential tests (SPRT) that decide whether a model is promoted.",
+    "gauntlets": "Gating tests: sequential tests (SPRT) that decide whether a model is promoted.",
     "configs": "Configs: their parameters, pauses and limits.",
     "branches": "Experiment branches, which fork a config with other training settings, and their results.",
     "searches": "Parameter searches with CMA-ES.",

@@ -169,7 +169,7 @@ def _list_templates_search_may_use(state: State, evaluation: AddWork, *, has_eng
 def _find_admin_only_values_in_players(
     state: State, key: str, name: str, players: Sequence[str], options: Mapping[str, Mapping[str, str]]
 ) -> Iterator[str]:
-    """Check the values that the evaluations of a gating match, a tournament or an A/B test get for each player."""
+    """Check the values that the evaluations of a gating test, a tournament or an A/B test get for each player."""
     config = state.config(key)
     template = config.gate.stage.template if config is not None else ""
     template = template if state.template(template) is not None else ""  # External workers play the games.

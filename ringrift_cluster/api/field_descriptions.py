@@ -32,7 +32,7 @@ COMMON_FIELDS = {
     "exit_code": "The exit code of the job's process.",
     "fence": "The fencing token that the job received when it was assigned. Reports with another token are rejected.",
     "finished_at_ms": "The finish time, or 0 while unfinished.",
-    "gauntlet_id": "The ID of the gauntlet (gating match).",
+    "gauntlet_id": "The ID of the gauntlet (gating test).",
     "index": "The Raft log index at which the request took effect. Pass it as `index` to a read to see the change.",
     "is_leader": "Whether the responding node is the Raft leader.",
     "job": "The ID of the job.",

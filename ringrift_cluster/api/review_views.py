@@ -33,7 +33,7 @@ BLAMED_SIDE = re.compile(CANNOT_PLAY.format("([ab])"))
 
 
 def build_verdict_review(state: State, test: TwoPlayerTest, name_a: str, name_b: str) -> VerdictReview:
-    """Build the review of an A/B test or a gating match whose players have the given display names."""
+    """Build the review of an A/B test or a gating test whose players have the given display names."""
     review = reviews.get_review(test)
     results_by_node = reviews.get_results_by_node(state, test)
     total = sum_node_results(results_by_node.values())

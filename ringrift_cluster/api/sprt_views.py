@@ -1,4 +1,4 @@
-"""Builds the API views of the SPRT of an A/B test or a gating match."""
+"""Builds the API views of the SPRT of an A/B test or a gating test."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def count_game_groups_by_score(sample: ScoreSample) -> list[int]:
 
 
 def list_recorded_matches(state: State, test_id: str) -> list[Match]:
-    """Return the matches of a plan or a gating match, oldest first, including voided matches."""
+    """Return the matches of a plan or a gating test, oldest first, including voided matches."""
     return list(state.index.test_matches.get(test_id, {}).values())
 
 
@@ -37,7 +37,7 @@ def compute_llr_history(
 ) -> list[LlrPoint]:
     """Replay the matches against `opponent`, and return the statistics after up to `MAX_POINTS` of them.
 
-    `equal` is the current calibration of a gating match, which is applied to every point.
+    `equal` is the current calibration of a gating test, which is applied to every point.
     """
     llr: Callable[[ScoreSample], float | None] = test.llr if test else lambda _: None
     points = []

@@ -32,7 +32,7 @@ def explain_why_command_exceeds_submit_scope(state: State, command: Effect) -> s
         case StartSearch(evaluation=AddWork() as evaluation):
             return explain_why_command_exceeds_submit_scope(state, evaluation)
         case StartGauntlet() if difference := _describe_difference_from_gate(state, command):
-            return f"starting a gating match of {command.config} with {difference}"
+            return f"starting a gating test of {command.config} with {difference}"
         case EndPlan() if command.status != "cancelled" or command.winner:
             return f"deciding the result of the test {command.plan!r}"
         case ForfeitMatch():

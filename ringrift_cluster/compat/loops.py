@@ -36,7 +36,7 @@ OLD_LOOPS: Mapping[str, tuple[str, str]] = {
         "population",
         "keeps self-play items queued for each config and creates its initial model",
     ),
-    "validation": ("validation", "runs a short baseline check on each new model before its gating match"),
+    "validation": ("validation", "runs a short baseline check on each new model before its gating test"),
     "nat_management": ("channel", "keeps a reverse tunnel open to a voter so that this follower can receive requests"),
     "manifest_collection": ("agent", "reports the artifacts stored on this node to the cluster"),
     "data_management": ("training", "starts a training job when enough new games have been recorded"),

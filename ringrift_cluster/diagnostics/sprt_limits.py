@@ -17,7 +17,7 @@ from statemachine.work.eligibility import Obstacle
 
 
 def explain_sprt_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
-    """Yield an obstacle for each running A/B test or gating match whose running jobs exhaust its limit."""
+    """Yield an obstacle for each running A/B test or gating test whose running jobs exhaust its limit."""
     for name in state.index.gauntlet_work:
         plan, gauntlet = state.plans.get(name), state.gauntlets.get(name)
         test = plan or gauntlet

@@ -239,7 +239,7 @@ class ProjectCapabilityDetector:
                 note = (
                     f"in {games} evaluation games between equal players, the first player scored {sample.mean:.0%}, "
                     f"but its seats predict {expected:.0%}; to calibrate the expected score, the opponent in each "
-                    "gating match first plays against itself"
+                    "gating test first plays against itself"
                 )
                 notes = (*notes, note)
             if variety_note := self._check_that_games_differ(stage, speed):
@@ -323,7 +323,7 @@ class ProjectCapabilityDetector:
             ]
             supported = []
         if notes and not supported:
-            notes.append("new models skip the baseline check before their gating match, and ratings have no anchor")
+            notes.append("new models skip the baseline check before their gating test, and ratings have no anchor")
         return tuple(supported), tuple(notes)
 
     def _try_match_against_baseline(self, stage: ProjectStage, baseline: str) -> str:

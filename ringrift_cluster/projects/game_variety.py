@@ -109,7 +109,7 @@ def describe_finding(finding: Finding) -> str:
     remedy = "start each game from a different opening, chosen with {seed} or {first_opening}"
     if finding.variety is Variety.NOT_CHECKED:
         return (
-            "the trial could not play enough evaluation games to check that they differ, as a gating match assumes; "
+            "the trial could not play enough evaluation games to check that they differ, as a gating test assumes; "
             f"make sure that you {remedy}"
         )
     scores = ["{}-{}-{}".format(*wins_draws_losses(match.tally)) for match in finding.matches]
@@ -126,6 +126,6 @@ def describe_finding(finding: Finding) -> str:
         Variety.ALWAYS_SAME: f"repeats its games: between two untrained models, {matches} all ended {scores[0]}",
     }
     return (
-        f"the evaluation apparently {observations[finding.variety]} (won-drawn-lost); a gating match counts each "
+        f"the evaluation apparently {observations[finding.variety]} (won-drawn-lost); a gating test counts each "
         f"repetition as new evidence, and can promote a weaker model; {remedy}"
     )

@@ -22,9 +22,9 @@ MAX_COMPLETIONS_PER_S = 5
 MIN_JOB_TO_STARTUP_RATIO = 5
 #: Limits on the games between training jobs: the minimum in total, and the maximum per concurrent job.
 MIN_TRAINING_GAMES, MAX_GAMES_PER_JOB = 20, 500
-#: Range for the minimum number of games in a gating match.
+#: Range for the minimum number of games in a gating test.
 MIN_GATE_FLOOR_GAMES, MAX_GATE_FLOOR_GAMES = 20, 100
-#: A gating match may play at least this many game groups. Winning every game decides only after 17 to 35 groups.
+#: A gating test may play at least this many game groups. Winning every game decides only after 17 to 35 groups.
 MIN_GATE_CAP_GROUPS = 60
 
 
@@ -63,7 +63,7 @@ def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players
         max(jobs * match.estimate_games_in_duration(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES
     )
     groups = math.ceil(min_games / group_size)
-    # Split a gating match into two jobs, or more if that saves time.
+    # Split a gating test into two jobs, or more if that saves time.
     job_count = min(
         max(2, int(min_games * match.game_s / max(MIN_JOB_TO_STARTUP_RATIO * match.start_s, 1.0))), max(jobs, 2), groups
     )
@@ -92,7 +92,7 @@ def summarize_pipeline_sizes(config: GameConfig) -> str:
     is_growing = training.is_automatic("games_between") or training.is_automatic("games_per_job")
     return ("at first, " if is_growing else "") + (
         f"training after every {training.games_between} new games, on the last {training.window_games} games; "
-        f"self-play jobs of {jobs}; gating matches of {gate.floor_games} to {gate.cap_games} games"
+        f"self-play jobs of {jobs}; gating tests of {gate.floor_games} to {gate.cap_games} games"
     )
 
 

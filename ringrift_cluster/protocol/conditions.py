@@ -1,4 +1,4 @@
-"""The API type for the conditions of an A/B test, a tournament or a gating match."""
+"""The API type for the conditions of an A/B test, a tournament or a gating test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""API types for gauntlets: gating matches of a model against the champion or another opponent."""
+"""API types for gauntlets: gating tests of a model against the champion or another opponent."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class GauntletQuery(View, frozen=True, kw_only=True):
 
 
 class GauntletCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a gauntlet (gating match)."""
+    """A request to cancel a gauntlet (gating test)."""
 
     gauntlet_id: GauntletId
     reason: PlanReason = ""
@@ -82,7 +82,7 @@ class Statistic(Struct, frozen=True):
 
 
 class GauntletList(Struct, frozen=True):
-    """A page of gauntlets (gating matches)."""
+    """A page of gauntlets (gating tests)."""
 
     gauntlets: list[Gauntlet]
     next: str

@@ -15,7 +15,7 @@ PlanReason = Annotated[str, Meta(max_length=200)]
 class NewPlan(GameConfigSelector, frozen=True, kw_only=True):
     """The config, the priority and the conditions of a new tournament or A/B test."""
 
-    #: The priority of the evaluation jobs. Default: slightly below the priority of gating matches.
+    #: The priority of the evaluation jobs. Default: slightly below the priority of gating tests.
     priority: Priority | None = None
     description: Text = ""
     #: Parameters of the evaluation program for these games only, such as the time control or the book. A value that

@@ -12,7 +12,7 @@ from ringrift_cluster.protocol.base import Cursor
 class OutputFilter(Cursor, frozen=True, kw_only=True):
     work_id: Annotated[str, Meta(max_length=160, description="List the outputs of this work item.")] = ""
     test_id: Annotated[
-        str, Meta(max_length=160, description="List the outputs of this A/B test, tournament or gating match.")
+        str, Meta(max_length=160, description="List the outputs of this A/B test, tournament or gating test.")
     ] = ""
     config: Annotated[
         str, Meta(max_length=160, description="Refuse the request if the item or test belongs to another config.")

@@ -1,4 +1,4 @@
-"""API types that qualify the verdict of an A/B test or a gating match. Player `a` is the first player or candidate."""
+"""API types that qualify the verdict of an A/B test or a gating test. Player `a` is the first player or candidate."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class BookStatus(Struct, frozen=True):
 
 
 class VerdictReview(Struct, frozen=True):
-    """The crashes, time losses, nodes and opening book behind the result of an A/B test or a gating match."""
+    """The crashes, time losses, nodes and opening book behind the result of an A/B test or a gating test."""
 
     #: The crashes and time losses in the games that count. Null if the evaluation program has not reported them.
     faults: FaultCounts | None = None
@@ -66,7 +66,7 @@ class VerdictReview(Struct, frozen=True):
     needs_recheck: bool = False
     #: When a verdict was last withdrawn because its games were voided, or 0 if none was.
     withdrawn_at_ms: int = 0
-    #: Whether `status` is a withdrawn verdict, which is the case for a gating match that could not continue.
+    #: Whether `status` is a withdrawn verdict, which is the case for a gating test that could not continue.
     is_status_withdrawn: bool = False
     #: The recorded reason for the end of the test. It can have many lines, such as the end of a build log.
     reason: str = ""

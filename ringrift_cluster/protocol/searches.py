@@ -74,7 +74,7 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     base: Text | UnsetType = UNSET
     #: In a search for options, parameters that replace those of the evaluation stage, such as the time control.
     params: Annotated[dict[Short, Scalar], Meta(max_length=64)] | UnsetType = UNSET
-    #: In a search for options, the priority of the matches. Default: slightly below that of gating matches.
+    #: In a search for options, the priority of the matches. Default: slightly below that of gating tests.
     priority: Priority | UnsetType = UNSET
 
 

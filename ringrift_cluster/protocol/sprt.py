@@ -1,4 +1,4 @@
-"""API types for the sequential probability ratio test (SPRT) of an A/B test or a gating match."""
+"""API types for the sequential probability ratio test (SPRT) of an A/B test or a gating test."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class LlrPoint(Struct, frozen=True):
 
 
 class SprtHistory(Struct, frozen=True):
-    """The course of an A/B test or a gating match. Voided results are excluded."""
+    """The course of an A/B test or a gating test. Voided results are excluded."""
 
     test_id: str
     #: The current state. Null for a test with a fixed number of games.

@@ -37,7 +37,7 @@ class JobSearch(WorkTableQuery, frozen=True, kw_only=True):
 
 
 class WorkSearch(WorkTableQuery, frozen=True, kw_only=True):
-    test_id: Annotated[str, Meta(max_length=160, description="Filter by A/B test, tournament or gating match.")] = ""
+    test_id: Annotated[str, Meta(max_length=160, description="Filter by A/B test, tournament or gating test.")] = ""
     sort: Annotated[
         Literal["age", "work_id", "work_type", "config", "status", "priority", "attempts"],
         Meta(description="The column to sort by. `age` lists the newest work item first."),

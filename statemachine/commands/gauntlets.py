@@ -1,4 +1,4 @@
-"""Commands for gauntlets, the gating matches that decide whether a candidate model is promoted."""
+"""Commands for gauntlets, the gating tests that decide whether a candidate model is promoted."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, ReasonCode
 
 
 class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
-    """Start a gating match of a candidate model against the champion, with games against baselines for its rating."""
+    """Start a gating test of a candidate model against the champion, with games against baselines for its rating."""
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
@@ -44,7 +44,7 @@ class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
 
 
 class ConcludeGauntlet(BaseCommand, frozen=True, tag="gauntlet.conclude"):
-    """Finish a gating match with its decision: accepted, rejected, inconclusive or abandoned."""
+    """Finish a gating test with its decision: accepted, rejected, inconclusive or abandoned."""
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
@@ -66,7 +66,7 @@ class ConcludeGauntlet2(ConcludeGauntlet, frozen=True, tag="gauntlet.conclude.2"
 
 
 class ResumeGauntlet(BaseCommand, frozen=True, tag="gauntlet.resume"):
-    """Resume a gating match that finished without a decision. The games already played still count."""
+    """Resume a gating test that finished without a decision. The games already played still count."""
 
     required_level = REPEATABLE_GATING
     required_scope = Scope.ADMIN

@@ -18,7 +18,7 @@ from statemachine.types import Digest, Evidence, Id, Natural, Scope, Short, Text
 
 
 class RefuseModel(BaseCommand, frozen=True, tag="model.refuse"):
-    """Reject a candidate model before its gating match, because it cannot play or loses to a baseline."""
+    """Reject a candidate model before its gating test, because it cannot play or loses to a baseline."""
 
     required_level = BASELINE_CHECKS
     required_scope = Scope.ADMIN

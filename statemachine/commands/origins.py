@@ -33,14 +33,14 @@ class Purpose(TextEnum):
     TRAINING = "training"
     BASELINE_CHECK = "baseline_check"
     GATING = "gating"
-    #: The gating match of a larger network.
+    #: The gating test of a larger network.
     EQUAL_TIME = "equal_time"
     REGRESSION_CHECK = "regression_check"
     RATING = "rating"
     #: A player plays against itself, to measure the seat bias.
     CALIBRATION = "calibration"
     AUDIT = "audit"
-    #: The item plays games for a tournament, an A/B test or a requested gating match, and has that test's creator.
+    #: The item plays games for a tournament, an A/B test or a requested gating test, and has that test's creator.
     TEST = "test"
     SEARCH = "search"
     #: The tournament that ends a round of population-based training.

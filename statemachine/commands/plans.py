@@ -56,7 +56,7 @@ class StartPlan(BaseCommand, frozen=True, tag="plan.start"):
     #: The Elo difference that a sequential test should detect, and the test's error rate in thousandths.
     elo: Annotated[int, Meta(ge=1, le=4_000)] = 35
     error_milli: Annotated[int, Meta(ge=1, le=499)] = 50
-    #: Priority of the plan's evaluation items. Default: slightly below that of the config's gating matches.
+    #: Priority of the plan's evaluation items. Default: slightly below that of the config's gating tests.
     priority: Priority | None = None
     note: Text = ""
 

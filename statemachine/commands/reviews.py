@@ -1,4 +1,4 @@
-"""Commands with which the leader keeps single nodes and voided games from deciding a gating match or A/B test."""
+"""Commands with which the leader keeps single nodes and voided games from deciding a gating test or A/B test."""
 
 from __future__ import annotations
 

@@ -13,9 +13,9 @@ class PeriodCause(TextEnum):
 
     #: The config had no champion yet.
     INITIAL = "initial"
-    #: The model won its gating match.
+    #: The model won its gating test.
     GATING = "gating"
-    #: The config promotes every model without a gating match.
+    #: The config promotes every model without a gating test.
     UNGATED = "ungated"
     #: An operator promoted the model, or registered it as the champion of a previous cluster.
     OPERATOR = "operator"

@@ -1,4 +1,4 @@
-"""The row type for gauntlets, the gating matches of candidate models."""
+"""The row type for gauntlets, the gating tests of candidate models."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from statemachine.versioned_structs import SinceLevel
 
 
 class GauntletStatus(TextEnum):
-    """The state or verdict of a gating match."""
+    """The state or verdict of a gating test."""
 
     RUNNING = "running"
     ACCEPTED = "accepted"
@@ -29,7 +29,7 @@ class GauntletStatus(TextEnum):
 
 
 class Gauntlet(Struct, frozen=True, gc=False):
-    """A gating match, which decides whether a candidate model replaces the champion."""
+    """A gating test, which decides whether a candidate model replaces the champion."""
 
     #: The players and the test parameters.
     spec: StartGauntlet

@@ -61,7 +61,7 @@ class Match(Struct, frozen=True, gc=False):
     counted: Annotated[InPlan | UnsetType, SinceLevel(MATCH_PLANS)] = UNSET
     #: The crashes and time losses of `result.a` and `result.b`. Omitted if the program reports neither.
     faults: Annotated[Faults | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
-    #: The openings of a match in a gating match or A/B test. Omitted if the program does not use `{first_opening}`.
+    #: The openings of a match in a gating test or A/B test. Omitted if the program does not use `{first_opening}`.
     openings: Annotated[Openings | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
     #: For an audit, the match that it repeats.
     audit_of: Annotated[str | UnsetType, SinceLevel(ORIGINS)] = UNSET

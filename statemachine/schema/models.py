@@ -32,7 +32,7 @@ class ModelStatus(TextEnum):
 
 
 class FailedTests(Struct, frozen=True, gc=False):
-    """The number of a candidate's gating matches that failed without a decision, and the latest error."""
+    """The number of a candidate's gating tests that failed without a decision, and the latest error."""
 
     count: int
     at_ms: int
@@ -59,7 +59,7 @@ class Model(Struct, frozen=True, gc=False):
     evidence: Evidence | None = None
     #: The config's total number of self-play games when the model was created.
     games_seen: int = 0
-    #: The gating matches that could not be played. Omitted if there are none.
+    #: The gating tests that could not be played. Omitted if there are none.
     failed_tests: Annotated[FailedTests | UnsetType, SinceLevel(REPEATABLE_GATING)] = UNSET
     #: Whether the model and the files needed to reproduce it are exempt from the retention settings.
     kept: Annotated[bool | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET

@@ -1,4 +1,4 @@
-"""The part of a gating match or A/B test that records how far its nodes and its verdict can be trusted."""
+"""The part of a gating test or A/B test that records how far its nodes and its verdict can be trusted."""
 
 from __future__ import annotations
 
@@ -48,5 +48,5 @@ class Review(Struct, frozen=True, gc=False, omit_defaults=True):
     needs_recheck: bool = False
     #: When a verdict was last withdrawn because its games were voided, or 0 if none was.
     withdrawn_at_ms: int = 0
-    #: Whether the test's status is a withdrawn verdict, which is the case for a gating match that could not continue.
+    #: Whether the test's status is a withdrawn verdict, which is the case for a gating test that could not continue.
     is_status_withdrawn: bool = False

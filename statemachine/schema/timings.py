@@ -60,9 +60,9 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     matches: Timing | None = None
     selfplay_time: TimeAccount = TimeAccount()
     training_time: TimeAccount = TimeAccount()
-    #: The matches that each generation needs: baseline checks, and gating matches on which self-play depends.
+    #: The matches that each generation needs: baseline checks, and gating tests on which self-play depends.
     required_match_time: TimeAccount = TimeAccount()
-    #: The other gating matches, and regression checks.
+    #: The other gating tests, and regression checks.
     routine_match_time: TimeAccount = TimeAccount()
     rating_time: TimeAccount = TimeAccount()
 

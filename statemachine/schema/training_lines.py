@@ -47,5 +47,5 @@ class TrainingLines(Struct, frozen=True, gc=False):
     lines_by_champion: dict[str, str] = {}
     #: None if the cluster has not been restored since the config got its first line.
     restored: RestoredLine | None = None
-    #: The latest collapse, until a later model finishes a gating match without a clear loss, or the champion changes.
+    #: The latest collapse, until a later model finishes a gating test without a clear loss, or the champion changes.
     collapse: Collapse | None = None

@@ -121,7 +121,7 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Gate(Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings of the gating match: an SPRT on groups of games, with a minimum and a maximum number of games."""
+    """Settings of the gating test: an SPRT on groups of games, with a minimum and a maximum number of games."""
 
     #: The stage that plays games between two players.
     stage: Stage
@@ -135,7 +135,7 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
     #: Probability of rejecting a candidate whose true gain is `elo1`.
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
-    #: Minimum number of games before a gating match is decided.
+    #: Minimum number of games before a gating test is decided.
     floor_games: Annotated[int, Meta(ge=2, le=10**6)] = 100
     #: Number of games after which an undecided gating test yields to untested candidates. The test can resume later.
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
@@ -155,10 +155,10 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     rating_games: Annotated[Count, SinceLevel(RATING_GAMES)] = 600
     #: Number of evaluations per 1,000 that are repeated on another node to compare the results.
     audit_permille: Annotated[int, Meta(ge=0, le=1000), SinceLevel(MATCH_AUDITS)] = 10
-    #: `test` promotes a candidate that wins its gating match. `always` promotes every candidate that can play, without
-    #: a gating match; a regression then raises an alert instead of causing a rollback.
+    #: `test` promotes a candidate that wins its gating test. `always` promotes every candidate that can play, without
+    #: a gating test; a regression then raises an alert instead of causing a rollback.
     promote: Annotated[Literal["test", "always"], SinceLevel(UNGATED_PROMOTION)] = "test"
-    #: If true, the verdict of a gating match or sequential A/B test must hold without the games of any one node. If
+    #: If true, the verdict of a gating test or sequential A/B test must hold without the games of any one node. If
     #: false, this is required only for nodes with unusual results, which takes fewer games.
     leave_one_out: Annotated[bool, SinceLevel(NODE_REVIEWS)] = False
 
@@ -173,7 +173,7 @@ class Network(Struct, frozen=True, forbid_unknown_fields=True):
     #: If `on`, a larger network is trained when promotions stall. It becomes the champion if it wins at equal thinking
     #: time.
     growth: Literal["on", "off"] = "on"
-    #: Promotions have stalled when this many candidates have played a gating match without a promotion. In a long run,
+    #: Promotions have stalled when this many candidates have played a gating test without a promotion. In a long run,
     #: a quarter of all generations is required, up to four times this number.
     stall_candidates: Annotated[int, Meta(ge=1, le=1000)] = 5
     #: The machine time that one attempt may use, as a percentage of the machine time that the config has used before.

@@ -4,7 +4,7 @@ The name of an experiment branch refers to its champion, `slow/g12` to generatio
 `othello/g12` to generation 12 of the config `othello`.
 
 A suffix after `@` selects the engine, as in `g12@gumbel-mcts:64` or `g12@version:1a2b3c4`. Otherwise, a model uses the
-engine of the config's gating matches, or the current code version if its opponent specifies `@version`. A code version
+engine of the config's gating tests, or the current code version if its opponent specifies `@version`. A code version
 (`git:1a2b3c4` or `current`) is a player by itself, or follows a model as in `g12@git:1a2b3c4`. The cluster state stores
 only full names: a sha256 with its engine or code version, a code version, or a baseline. In tests and tournaments,
 options may follow any player, as in `current,Hash=64`.
@@ -206,12 +206,12 @@ class PlayerNameResolver:
         return version_players.format_model_at_version_name(digest, version)
 
     def resolve_gating_player(self, word: str) -> str:
-        """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
+        """Return the full name of a player for a gating test. Raises Problem if the name is invalid."""
         is_code_version = _is_code_version_name(word.strip()) and self._plays_code_versions()
         player = "" if is_code_version else self._resolve_player_name(word)
         if is_code_version or version_players.extract_code_version_prefix(player):
             text = "compare code versions with `tests start` or in a tournament"
-            raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
+            raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating test; {text}")
         return player
 
     def _resolve_player_name(self, word: str) -> str:

@@ -1,4 +1,4 @@
-"""Routes that start and cancel gating matches (gauntlets) and list their results."""
+"""Routes that start and cancel gating tests (gauntlets) and list their results."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
 
 
 def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
-    """Build the command that starts the requested gating match, with defaults from the config's settings.
+    """Build the command that starts the requested gating test, with defaults from the config's settings.
 
     Raises Problem if there is no model to evaluate or no opponent.
     """
@@ -101,16 +101,16 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
 
 @router.post("/gauntlet/run", dependencies=[SUBMIT])
 async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
-    """Start a gating match for a candidate model.
+    """Start a gating test for a candidate model.
 
     Mode `quick` plays 40 games (20 below feature level 4), `standard` 50, and `thorough` 100, plus the remaining games
     of the last opening.
 
-    The match is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
+    The test is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
     differences.
 
-    A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
-    nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at
+    A test with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
+    nor rejects the candidate, which still plays its regular gating test. Below feature level 2, every mode plays at
     least `gate.floor_games` games.
     """
     name = choose_resource_id(call, body.gauntlet_id, "gauntlet")
@@ -124,7 +124,7 @@ async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 
 @router.get("/gauntlet/results", dependencies=[READ])
 def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
-    """List gating matches, newest first."""
+    """List gating tests, newest first."""
     validate_status_filter(query.status, GauntletStatus)
     rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
     return build_gauntlet_page(state, *paginate_gauntlets_or_plans(rows, query))
@@ -156,7 +156,7 @@ def _find_gauntlet(state: State, name: str) -> Gauntlet:
 
 @router.get("/gauntlet/history", dependencies=[READ])
 async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -> SprtHistory:
-    """Get the log-likelihood ratio and the Elo estimate of a gating match over time."""
+    """Get the log-likelihood ratio and the Elo estimate of a gating test over time."""
 
     def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
         gauntlet = _find_gauntlet(state, query.gauntlet_id)
@@ -176,10 +176,10 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
 
 @router.post("/gauntlet/cancel", dependencies=[ADMIN])
 async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
-    """Cancel a running gating match.
+    """Cancel a running gating test.
 
-    The match becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor
-    rejected. If the opponent was the champion, the candidate is tested again later, as after a failed match.
+    The test becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor
+    rejected. If the opponent was the champion, the candidate is tested again later, as after a failed test.
     """
 
     def build_command(state: State) -> Effect:

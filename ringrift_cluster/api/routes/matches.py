@@ -25,7 +25,7 @@ router = APIRouter(tags=["elo"], route_class=ApiRoute)
 def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     """List recorded matches, newest first.
 
-    Ratings are computed from these matches. `gauntlet` is the gating match that a result counted toward. `voided` is
+    Ratings are computed from these matches. `gauntlet` is the gating test that a result counted toward. `voided` is
     the reason why a match was excluded, if any.
 
     `player` may also be `champion` or a model generation such as `g12`, with `config` if the name is ambiguous.

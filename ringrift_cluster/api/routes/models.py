@@ -78,7 +78,7 @@ def get_player_names(state: CurrentState, query: Query[PlayerNamesQuery]) -> Pla
 
 @router.get("/models/{digest:any}", dependencies=[READ])
 def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelView:
-    """Get a model, its gating matches and its provenance.
+    """Get a model, its gating tests and its provenance.
 
     Identify the model by its SHA-256 digest or a prefix of it, by generation (such as `g12` or `othello/g12`), or as
     `champion`. The `derivation` field records the code, parameters, games and machine time used to train the model.

@@ -35,7 +35,7 @@ def list_output_files(state: CurrentState, query: Query[OutputFilter]) -> Output
         return OutputList(_list_item_outputs(state, item), "")
     test = state.plans.get(query.test_id) or state.gauntlets.get(query.test_id)
     if test is None:
-        raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating match {query.test_id!r} is known")
+        raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating test {query.test_id!r} is known")
     _check_config_matches_query(query, test.spec.config)
     items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
     return OutputList([output for item in items for output in _list_item_outputs(state, item)], after)

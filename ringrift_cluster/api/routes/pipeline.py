@@ -45,7 +45,7 @@ async def get_pipeline_status(call: CurrentCall, query: Query[View]) -> Pipeline
     return PipelineStatus([entry for entry in pipelines if entry is not None])
 
 
-#: Number of a config's newest models that are checked for a failed gating match.
+#: Number of a config's newest models that are checked for a failed gating test.
 MAX_MODELS = 16
 
 
@@ -74,7 +74,7 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
     if name == "evaluation" and (failed := next(iter_candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
         failure_reason = failed.reason.partition("\n")[0][:300]
         model_name = format_model_name(state, key, failed.digest)
-        summary += f"; the last gating match of {model_name} failed and will be retried later: {failure_reason}"
+        summary += f"; the last gating test of {model_name} failed and will be retried later: {failure_reason}"
     if name == "evaluation" and (warning := build_low_gating_game_limit_warning(state, key, config)):
         summary += f"; {warning}"
     return StageView(name, running, pending, summary, starting, is_blocked)

@@ -60,7 +60,7 @@ MAX_RATED_PAIRINGS = 5_000
 async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> TournamentStarted:
     """Start a tournament.
 
-    Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating matches.
+    Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating tests.
 
     Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
     """

@@ -25,7 +25,7 @@ PLAYER_FORMS = (
 
 MatchPriority = Annotated[
     int | None,
-    Option(help="Games with a higher priority run first. Default: 5 below that of gating matches.", min=0, max=1000),
+    Option(help="Games with a higher priority run first. Default: 5 below that of gating tests.", min=0, max=1000),
 ]
 
 

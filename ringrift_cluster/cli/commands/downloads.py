@@ -145,7 +145,7 @@ def download_config_games(
         Option(help="Only training data (games) or only records. Default: the files that `games list` shows."),
     ] = None,
     newest: Newest = 0,
-    test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating match.")] = "",
+    test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating test.")] = "",
 ) -> None:
     """Download the stored games of a config.
 

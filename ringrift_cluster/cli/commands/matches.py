@@ -73,7 +73,7 @@ def void_match_results(
 ) -> None:
     """Exclude a match, or a node's matches, from the ratings.
 
-    From feature level 5 on, the verdicts of the affected A/B tests and gating matches are checked again. Voiding a
+    From feature level 5 on, the verdicts of the affected A/B tests and gating tests are checked again. Voiding a
     match again has no effect.
     """
     if bool(match) == bool(node) or (since and not node):

@@ -13,8 +13,8 @@ from statemachine.schema.champions import ROLLBACK_CAUSES, PeriodCause
 MAX_LISTED_ROLLBACKS = 5
 _CAUSES = {
     PeriodCause.INITIAL: "first champion",
-    PeriodCause.GATING: "promoted by its gating match",
-    PeriodCause.UNGATED: "promoted without a gating match",
+    PeriodCause.GATING: "promoted by its gating test",
+    PeriodCause.UNGATED: "promoted without a gating test",
     PeriodCause.OPERATOR: "promoted by an operator",
     PeriodCause.ROLLBACK: "restored by a rollback",
     PeriodCause.BRANCH_PROMOTION: "promoted from a branch",

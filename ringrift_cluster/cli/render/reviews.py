@@ -1,4 +1,4 @@
-"""Formats the crashes, time losses, nodes and opening book of an A/B test or a gating match."""
+"""Formats the crashes, time losses, nodes and opening book of an A/B test or a gating test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Operations on models, gating matches, match results and ratings."""
+"""Operations on models, gating tests, match results and ratings."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class ModelOperations(OperationGroup):
 
     @operation
     def promote(self, config: str, model: str, reason: str) -> Flow[Outcome]:
-        """Promote a candidate model to champion, regardless of any gating match result."""
+        """Promote a candidate model to champion, regardless of any gating test result."""
         return self.session.send_command("/models/promote", Promotion(config=config, model=model, reason=reason))
 
     @operation
@@ -96,24 +96,24 @@ class ModelOperations(OperationGroup):
 
     @operation
     def gauntlet_run(self, run: GauntletRun) -> Flow[Outcome]:
-        """Start a gating match (gauntlet) for a candidate model. An ID is generated if none is given."""
+        """Start a gating test (gauntlet) for a candidate model. An ID is generated if none is given."""
         return self.session.send_command(
             "/gauntlet/run", fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet")
         )
 
     @filter_operation(GauntletFilter)
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
-        """List the gating matches that match a filter."""
+        """List the gating tests that match a filter."""
         return self.session.get("/gauntlet/results", GauntletList, query)
 
     @operation
     def gauntlet_history(self, gauntlet_id: str = "") -> Flow[SprtHistory]:
-        """Return the log-likelihood ratio and the Elo estimate of a gating match over time (default: the newest)."""
+        """Return the log-likelihood ratio and the Elo estimate of a gating test over time (default: the newest)."""
         return self.session.get("/gauntlet/history", SprtHistory, GauntletQuery(gauntlet_id=gauntlet_id))
 
     @operation
     def gauntlet_cancel(self, gauntlet_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel a running gating match. Its candidate is neither promoted nor rejected."""
+        """Cancel a running gating test. Its candidate is neither promoted nor rejected."""
         return self.session.send_command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
 
     @filter_operation(RankingQuery)

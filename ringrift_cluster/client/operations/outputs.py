@@ -27,7 +27,7 @@ _WRAPPER_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".tar")
 class OutputOperations(OperationGroup):
     @operation
     def outputs(self, work_id: str = "", *, test_id: str = "", limit: int = 100, after: str = "") -> Flow[OutputList]:
-        """List the output files of a work item, or of an A/B test, tournament or gating match."""
+        """List the output files of a work item, or of an A/B test, tournament or gating test."""
         query = OutputFilter(work_id=work_id, test_id=test_id, limit=limit, after=after)
         return self.session.get("/outputs", OutputList, query)
 

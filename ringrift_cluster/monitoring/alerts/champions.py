@@ -26,7 +26,7 @@ FAILED_TESTS = AlertKind("failed_tests", "Candidate models have no gating decisi
 
 
 def find_failed_gating_alerts(state: State) -> Iterator[Alarm]:
-    """Report candidate models whose gating matches failed, unless a later model of the config has been decided."""
+    """Report candidate models whose gating tests failed, unless a later model of the config has been decided."""
     undecided = [
         (failure, key)
         for key, config in state.configs().items()
@@ -61,7 +61,7 @@ UNSERVED_CHAMPION = AlertKind("unserved_champion", "No reachable node has the fi
 
 
 def _build_unavailable_champion_alert(state: State, config: str, digest: str, count: int) -> Alarm:
-    """Build the alert for champions whose file no node can serve, which blocks self-play and gating matches."""
+    """Build the alert for champions whose file no node can serve, which blocks self-play and gating tests."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
     target = _find_rollback_target_model(state, config)

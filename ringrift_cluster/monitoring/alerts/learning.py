@@ -78,7 +78,7 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
 
 
 REGRESSION = AlertKind(
-    "regression", "A champion that was promoted without a gating match is clearly weaker than an earlier champion."
+    "regression", "A champion that was promoted without a gating test is clearly weaker than an earlier champion."
 )
 
 

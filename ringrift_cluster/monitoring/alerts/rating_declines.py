@@ -64,7 +64,7 @@ def _is_significant(difference: Ranking, comparisons: int) -> bool:
 
 
 def _find_latest_measured_champion(results: ConfigResults, periods: Periods) -> str:
-    """Return the champion or, if it has had neither a gating match nor games against a model, its predecessor."""
+    """Return the champion or, if it has had neither a gating test nor games against a model, its predecessor."""
     pairs = [(participant_model_digest(row.a), participant_model_digest(row.b)) for row in results.standings]
     measured_models = {digest for pair in pairs if all(pair) for digest in pair}
     for period in reversed(periods):

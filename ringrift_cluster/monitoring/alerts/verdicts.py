@@ -1,4 +1,4 @@
-"""Alerts about gating matches and A/B tests whose nodes, games or verdicts need an operator's attention."""
+"""Alerts about gating tests and A/B tests whose nodes, games or verdicts need an operator's attention."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from statemachine.state import State
 from statemachine.tallies import sum_node_results, total_games
 from statemachine.types import AB_TEST_FORMATS, HoldKind, ReasonCode
 
-#: How long an alert outlasts its test. A gating match can end before anyone has seen the alert.
+#: How long an alert outlasts its test. A gating test can end before anyone has seen the alert.
 RECENT_MS = 86_400_000
 #: Crashes are usually the fault of the patch that was tested, so their alert ends sooner.
 RECENT_FAULTS_MS = 3_600_000
-#: Number of the newest gating matches that are examined.
+#: Number of the newest gating tests that are examined.
 MAX_GAUNTLETS = 200
 #: A verdict that has waited this long for other nodes raises an alert.
 LONG_HOLD_MS = 1_200_000
@@ -172,12 +172,12 @@ def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> It
 
 
 EXHAUSTED_BOOKS = AlertKind(
-    "exhausted_books", "A gating match ended undecided, because its deterministic games had used every opening."
+    "exhausted_books", "A gating test ended undecided, because its deterministic games had used every opening."
 )
 
 
 def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
-    """Report configs whose latest gating match ran out of openings, which the next match will probably do too."""
+    """Report configs whose latest gating test ran out of openings, which the next test will probably do too."""
     latest_by_config: dict[str, Gauntlet] = {}
     for test in tests:
         if isinstance(test, Gauntlet) and not is_test_running(test):
@@ -185,7 +185,7 @@ def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     notes = []
     for config, test in latest_by_config.items():
         if test.status is GauntletStatus.INCONCLUSIVE and get_test_reason_code(test) is ReasonCode.BOOK_EXHAUSTED:
-            notes.append(f"gating match {test.spec.gauntlet} of {config} is {get_test_reason(test)}")
+            notes.append(f"gating test {test.spec.gauntlet} of {config} is {get_test_reason(test)}")
     if notes:
         yield EXHAUSTED_BOOKS.build_alert(len(notes), notes[0])
 
@@ -223,7 +223,7 @@ def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
 
 
 def _has_changed_champion(state: State, gauntlet: Gauntlet) -> bool:
-    """Return whether a gating match has a withdrawn verdict on which a promotion or a rollback was based."""
+    """Return whether a gating test has a withdrawn verdict on which a promotion or a rollback was based."""
     if not get_review(gauntlet).is_status_withdrawn:
         return False
     model = state.models[gauntlet.spec.candidate]

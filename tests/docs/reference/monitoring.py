@@ -60,6 +60,6 @@ def events_page() -> Iterator[str]:
     yield "# Events reference"
     yield paragraph(
         "The cluster records these events in its replicated state. Read them with `ringrift-node events` or "
-        "`GET /events`. In event names, a peer is a node and a gauntlet is a gating match."
+        "`GET /events`. In event names, a peer is a node and a gauntlet is a gating test."
     )
     yield table(("Event", "Meaning"), ((code(kind), text) for kind, text in KINDS.items()))
