@@ -123,7 +123,7 @@ def _split_model_argument(words: list[str]) -> tuple[str, str]:
 def show_model(call: CliContext, model: ModelArgument) -> None:
     """Show a model's provenance and why it was promoted.
 
-    The output includes the model's code version, parameters, games, parent, machine time and gating match, and every
+    The output includes the model's code version, parameters, games, parent, machine time and gating test, and every
     period in which it was champion. A config without a model stands for its champion.
     """
     config, name = _split_model_argument(model)

@@ -71,7 +71,7 @@ MAX_TESTS = 5
 
 
 def run_gauntlets(state: State) -> list[Command]:
-    """Start, advance and conclude the gating matches of each config, and promote the candidates that pass."""
+    """Start, advance and conclude the gating tests of each config, and promote the candidates that pass."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         regression_check = _get_regression_check_name(state, key)

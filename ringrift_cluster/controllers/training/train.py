@@ -72,7 +72,7 @@ OUTDATED_MODEL_REASON = "training now continues from another model"
 
 
 def queue_training(state: State) -> list[Command]:
-    """Queue one training job at a time per config. In lockstep, training waits for the gating matches of candidates."""
+    """Queue one training job at a time per config. In lockstep, training waits for the gating tests of candidates."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         totals = totals_with_shared_games(state, key)

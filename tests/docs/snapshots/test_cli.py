@@ -32,7 +32,8 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import ClaimWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
-from tests.ringrift_cluster.config import test_settings
+from tests.ringrift_cluster.config import test_derived_config, test_settings
+from tests.ringrift_cluster.config.conftest import decide
 from tests.ringrift_cluster.extensions.ssh_fleet import test_update
 from tests.ringrift_cluster.fleet import test_hosts_file
 from tests.ringrift_cluster.projects import test_registration
@@ -226,17 +227,17 @@ def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
 
 def test_bad_node_settings(snapshot: SnapshotAssertion) -> None:
     messages = []
-    for flags, _ in (*test_settings.CONTRADICTIONS.values(), *test_settings.WRONG_VALUES):
+    for flags, _ in (*test_derived_config.CONTRADICTIONS.values(), *test_settings.WRONG_VALUES):
         with pytest.raises(SettingsError) as caught:
-            test_settings.decide(**flags)
+            decide(**flags)
         messages.append(str(caught.value))
     assert "\n".join(messages) == snapshot
 
 
 def test_insecure_node_warnings(snapshot: SnapshotAssertion) -> None:
     configs = [
-        test_settings.decide(cluster=test_settings.REMOTE, bind="10.0.0.9", insecure=True, **flags)
-        for flags in ({}, {"auth_token": "t"}, test_settings.TLS)
+        decide(cluster=test_derived_config.REMOTE, bind="10.0.0.9", insecure=True, **flags)
+        for flags in ({}, {"auth_token": "t"}, test_derived_config.TLS)
     ]
     assert "\n".join(config.exposure for config in configs) == snapshot
 
