@@ -51,6 +51,9 @@ def list_nested_fields(kind: type[Struct]) -> dict[str, str]:
     def held(node: Any) -> str:
         listed_below = NOT_SAID | ({"additionalProperties"} if node.get("additionalProperties") else set())
         said = {name: value for name, value in node.items() if name not in listed_below}
+        if "propertyNames" in said:
+            # The order of these constraints depends on the version of msgspec.
+            said["propertyNames"] = dict(sorted(said["propertyNames"].items()))
         return ", ".join(f"{name} {value!r}" for name, value in sorted(said.items()))
 
     def listed(node: Any, path: str) -> Iterator[tuple[str, str]]:
