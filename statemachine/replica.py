@@ -123,6 +123,8 @@ class ReplicaStatus:
     trouble: str = ""
     #: The voters that this voter rejected or knows to be excluded because of data loss, each with the reason.
     refused: Mapping[str, str] = field(default_factory=dict)
+    #: Whether the node has begun to shut down or restart. Only the API sets this value.
+    stopping: bool = False
 
     @property
     def votes(self) -> bool:

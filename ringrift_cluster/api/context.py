@@ -10,7 +10,7 @@ import secrets
 import time
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
@@ -49,7 +49,7 @@ from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.query_results import Alarm
-from statemachine.replica import Replica
+from statemachine.replica import Replica, ReplicaStatus
 from statemachine.types import Beat
 
 #: Upper bounds of the latency histogram's buckets, in seconds.
@@ -238,6 +238,10 @@ class Services:
         self.alert_summary = AlertSummaryCache(self.extensions.alert_sources)
         if self.token or self.guarded:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)
+
+    def get_replica_status(self) -> ReplicaStatus:
+        """Return the status of the replica, and whether its process is stopping."""
+        return replace(self.replica.status(), stopping=self.process.closing())
 
     def get_leader_http_address(self) -> str | None:
         """Return the HTTP address of the current leader, or None if it is unknown."""

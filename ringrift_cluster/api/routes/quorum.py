@@ -90,7 +90,7 @@ def _build_voter_health(
     *,
     is_voter: bool,
 ) -> VoterHealth:
-    """Combine a voter's own status with the leader's view of it. The leader's view decides whether it is healthy."""
+    """Combine a voter's own status with the leader's view of it. The leader decides whether it replicates."""
     status, peer = statuses.get(name), state.peers.get(name)
     problem = _describe_voter_problem(name, statuses, progress)
     applied = status.applied if status else None
@@ -113,6 +113,8 @@ def _build_voter_health(
 
 
 def _describe_voter_problem(name: str, statuses: Mapping[str, ReplicaStatus], progress: VoterRow | None) -> str:
+    if name in statuses and statuses[name].stopping:
+        return "is shutting down"
     if progress is not None:
         if progress.state == "voter":
             return ""

@@ -154,7 +154,7 @@ async def get_replica_status(call: CurrentCall) -> ReplicaStatus:
 
     The response contains the most recently published values, so the request is cheap and never blocks.
     """
-    return call.services.replica.status()
+    return call.services.get_replica_status()
 
 
 def classify_connectivity(status: ReplicaStatus) -> str:

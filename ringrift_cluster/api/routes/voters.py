@@ -188,7 +188,7 @@ async def _fetch_view_of_leader(call: RequestContext, leader_id: str | None, url
 async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]:
     """Return the replica status of each reachable, running voter."""
     services = call.services
-    own_status = services.replica.status()
+    own_status = services.get_replica_status()
     urls = {
         voter: url
         for voter in own_status.voters

@@ -15,7 +15,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.client import Client
+from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.admin import ShuttingDown
 from ringrift_cluster.protocol.quorum import (
     POLL_INTERVAL_S,
@@ -24,6 +24,7 @@ from ringrift_cluster.protocol.quorum import (
     explain_why_stop_is_unsafe,
     list_confirmed_voter_states,
 )
+from ringrift_cluster.protocol.voters import Quorum
 
 NodeId = Annotated[
     str | None,
@@ -108,6 +109,8 @@ def _require_quorum_without_voter(
             elapsed_s = time.monotonic() - started_at
             voters = client.voters()
             states = list_confirmed_voter_states(voters, elapsed_s)
+            # A voter keeps replicating for some seconds after it has begun to stop.
+            states |= {name: "" for name in _list_unhealthy_voters(client) if name in states}
             obstacle = explain_obstacle(voter, states) if voter in states else ""
             if not obstacle or elapsed_s >= QUORUM_WAIT_S:
                 break
@@ -116,6 +119,15 @@ def _require_quorum_without_voter(
     if obstacle and voters.leader_id is not None:
         advice = "Start the other voters, or pass --force to give up the quorum."
         raise fail(f"cannot {action} {voter}: {obstacle}. {advice}", EXIT_REFUSED)
+
+
+def _list_unhealthy_voters(client: Client) -> list[str]:
+    """Return the voters that report a problem, or do not respond when they are asked directly."""
+    try:
+        quorum = client.run(client.session.get("/raft/quorum", Quorum))
+    except NotFound:
+        return []  # A node before release 0.4.0 lacks the route.
+    return [voter.node_id for voter in quorum.voters if not voter.healthy or not voter.role]
 
 
 def _format_shutdown_result(value: ShuttingDown) -> Iterable[Printable]:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.routes import quorum
 from ringrift_cluster.cli.commands import node_shutdown
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
+from statemachine.replica import ReplicaStatus
 from tests.support.node_processes import free_ports
 
 UP = VoterRow("", "", "", "", role="voter", state="voter", match=0, lag=0, silent_ms=0)
@@ -24,6 +27,19 @@ JOINING = replace(UP, role="-")
 def build_voter_list(other_voters: list[VoterRow], leader: str | None = "a") -> VoterList:
     rows = [replace(row, node_id=name) for name, row in zip("abcde", [UP, *other_voters], strict=False)]
     return VoterList(rows, 1, leader)
+
+
+@pytest.fixture(autouse=True)
+def statuses(server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch) -> dict[str, ReplicaStatus]:
+    """Return the statuses that the voters report when they are asked directly."""
+    status = server[0].replica.status()
+    reports = {name: dataclasses.replace(status, node_id=name, role="voter") for name in "abcde"}
+
+    async def query_voter_statuses(call: Any) -> dict[str, ReplicaStatus]:
+        return reports
+
+    monkeypatch.setattr(quorum, "query_voter_statuses", query_voter_statuses)
+    return reports
 
 
 @pytest.fixture
@@ -75,6 +91,27 @@ def test_a_restart_waits_for_an_election_and_for_the_previous_voter(
     monkeypatch.setattr(Client, "voters", lambda client: responses.pop(0))
     cli("nodes", "restart", "a")
     assert (len(requests), responses) == (1, [])
+
+
+@pytest.mark.parametrize("command", ["shutdown", "restart"])
+def test_a_voter_that_still_replicates_does_not_count_once_it_is_stopping(
+    cli: Any, statuses: dict[str, ReplicaStatus], requests: list[Any], monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", 0.0)
+    monkeypatch.setattr(Client, "voters", lambda client: build_voter_list([UP, UP]))
+    statuses["b"] = dataclasses.replace(statuses["b"], stopping=True)
+    cli("nodes", command, "a", code=EXIT_REFUSED)
+    del statuses["b"]
+    cli("nodes", command, "a", code=EXIT_REFUSED)
+    assert not requests
+
+
+def test_a_node_reports_that_it_is_stopping(server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    services, url = server
+    with Client(url) as client:
+        assert not client.raft_state().stopping
+        monkeypatch.setattr(services.process, "closing", lambda: True)
+        assert client.raft_state().stopping
 
 
 def test_a_stopped_voter_at_the_first_address_does_not_prevent_a_forced_shutdown(
