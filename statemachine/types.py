@@ -131,7 +131,7 @@ class ReasonCode(TextEnum):
     OTHER = "other"
     #: No node has one of the item's input files.
     LOST_INPUT = "lost_input"
-    #: The training item does not start from the head of its config.
+    #: The training item does not start from the head of its config, or the self-play item's model no longer plays.
     OUTDATED_INPUT = "outdated_input"
     #: The training item has completed, but its model is identical to an earlier model.
     UNCHANGED_MODEL = "unchanged_model"

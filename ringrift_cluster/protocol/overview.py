@@ -184,3 +184,5 @@ class Overview(Struct, frozen=True, kw_only=True):
     quarantined_nodes: list[QuarantinedNode] = []
     #: The cluster clock, in milliseconds.
     clock_ms: int = 0
+    #: Number of replicated files whose last copy is gone. It excludes files on dead nodes that have not been retired.
+    lost_files: int = 0

@@ -58,6 +58,11 @@ def measure_shortfall(state: State, part: Iterable[str] | None = None) -> Shortf
     return Shortfall(digests, set(lost), copies, size_bytes, _find_refusals(state, copyable_files))
 
 
+def count_files_without_holder(state: State) -> int:
+    """Count the lost files that no dead node could bring back, without reading their rows."""
+    return sum(count for kind, count in state.index.counts_without_holder.items() if configured_copies(state, kind))
+
+
 def combine_shortfalls(newest_first: Sequence[Shortfall]) -> Shortfall:
     """Return the shortfall of all files, given those of consecutive parts of the files."""
     lost_digests: list[str] = []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from statemachine.indexes.groups import add_or_remove_sorted_entry
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.artifacts import Artifact
@@ -40,6 +42,8 @@ class ArtifactIndexes:
         self.digests_by_holder: dict[str, set[str]] = {}
         #: Artifacts that have a copy suspected of corruption.
         self.doubted: set[str] = set()
+        #: The number of artifacts of each kind that have no holder.
+        self.counts_without_holder: Counter[str] = Counter()
 
     def held_bytes(self, holder: str) -> int:
         """Return the total size of a holder's artifacts."""
@@ -68,6 +72,10 @@ class ArtifactIndexes:
             for holder in old_holders:
                 if holder not in new_holders:
                     self._update_holder_totals(holder, artifact, -1)
+        if old is not None and not old_holders:
+            self.counts_without_holder -= Counter([old.kind])
+        if new is not None and not new_holders:
+            self.counts_without_holder[new.kind] += 1
         if new is not None and new.doubted:
             self.doubted.add(key)
         else:

@@ -21,6 +21,7 @@ from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
+from statemachine.types import ReasonCode
 from statemachine.work import checkpoints
 from statemachine.work.eligibility import missing_input_error
 from statemachine.work.queue import add_dependency_outputs, check_dependencies, list_live_jobs_of_item
@@ -87,6 +88,8 @@ def refuse_retry_of_obsolete_item(state: State, item: Work) -> None:
 def explain_why_item_is_obsolete(state: State, item: Work) -> str:
     """Return why an item must not be retried, or an empty string."""
     spec = item.spec
+    if item.reason_code is ReasonCode.OUTDATED_INPUT and has_purpose(item, Purpose.SELFPLAY):
+        return f"the pipeline has replaced it ({item.reason}); the pipeline queues the next self-play items itself"
     if error := missing_input_error(state, item):
         return f"{error}; upload the file, or add a new item"
     test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)

@@ -26,6 +26,7 @@ from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Over
 from ringrift_cluster.protocol.pipeline import Pipeline
 from statemachine import queries
 from statemachine.accounting import prices
+from statemachine.artifacts.shortfall import count_files_without_holder
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
@@ -167,4 +168,5 @@ def _summarize_resources(state: State) -> Overview:
         currency=state.billing.currency,
         quarantined_nodes=sorted(quarantined_nodes, key=lambda node: node.node_id),
         clock_ms=state.now_ms,
+        lost_files=count_files_without_holder(state),
     )

@@ -62,6 +62,11 @@ def format_cluster_status(
         yield "No config exists yet. To train a first game, run `ringrift-node train othello`."
     yield from _format_bottlenecks(overview.configs)
     yield from _format_quarantined_nodes(overview)
+    if overview.lost_files:
+        # This is no alert, because nothing brings the files back. A loss that blocks training has its own alert.
+        yield ""
+        yield style_text(format_count(overview.lost_files, "lost file"), Style.WARNING)
+        yield "  No node has a copy. See `ringrift-node artifacts status`."
     if problems := [*node_problems, *list_work_problems(value)]:
         yield ""
         yield style_text(format_count(len(problems), "alert"), Style.BAD)

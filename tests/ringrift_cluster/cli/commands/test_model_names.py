@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes import overview
 from ringrift_cluster.client import Client, NotFound, Problem
+from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.matches import RecordMatch
 from tests.ringrift_cluster.cli.commands.test_player_tests import train_model
 from tests.ringrift_cluster.cli.commands.test_reviews import CONFIG
@@ -86,6 +87,15 @@ def test_status_works_without_ratings_or_an_overview(cli: Any, client: Client, m
     assert (row.champion, row.elo, row.is_rating_pending) == ("g2", None, True)
     monkeypatch.setattr(Client, "overview", lack_route)
     assert [CONFIG, "g2", "?"] in [line.split()[:3] for line in cli("status").splitlines()]
+
+
+def test_status_counts_the_files_without_any_copy(cli: Any, voter: FakeVoter, client: Client) -> None:
+    holders = voter.machine.state.artifacts[OLD].holders
+    assert (client.overview().lost_files, "artifacts status" in cli("status")) == (0, False)
+    voter.commit_commands(*(DropHolder(OLD, holder) for holder in holders))
+    assert (client.overview().lost_files, "artifacts status" in cli("status")) == (1, True)
+    voter.commit_commands(AddHolder(OLD, holders[0]))
+    assert client.overview().lost_files == 0
 
 
 def test_a_quarantined_node_is_shown_without_failing_the_check(cli: Any, voter: FakeVoter) -> None:
