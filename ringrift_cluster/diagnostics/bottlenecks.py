@@ -9,6 +9,7 @@ from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, fills_cluster, get_usable_job_count
@@ -17,7 +18,9 @@ from statemachine.accounting.durations import get_selfplay_fixed_ms
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import INDEPENDENT_STAGES
+from statemachine.jobs import input_waits
 from statemachine.schema.figures import Totals
+from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
@@ -67,10 +70,11 @@ class BottleneckFinder:
                 f"room for {format_count(max_jobs, 'job')} on {slots} slots" if max_jobs < own_slots - 0.5 else ""
             )
         machine_time = _divide_machine_time(state.timings.get(key))
+        limit = _describe_waiting_training(state, key)
         if not config.training.is_independent:
-            limit = _describe_lockstep(state, key, config, idle_text, machine_time)
+            limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:
-            limit = _describe_waiting_training(state, key) or _describe_small_window(state, key, config)
+            limit = limit or _describe_small_window(state, key, config)
             limit = limit or _describe_fixed_sizes(state, key, config, idle_text)
             limit = limit or _describe_training(state, key, config, idle_text, own_slots)
             limit = limit or _describe_startup(state, key, config, machine_time)
@@ -152,12 +156,21 @@ def _describe_waiting_training(state: State, key: str) -> _Limit | None:
     if item is None or item.status not in OPEN_WORK:
         return None
     if item.status in LIVE_WORK:
-        node = state.peers.get(state.jobs[item.job].peer)
-        is_waiting = node is not None and node.status is not PeerStatus.ALIVE
+        job = state.jobs[item.job]
+        is_waiting = is_job_on_unreachable_node(state, job) or _waits_for_file_of_unreachable_node(state, job)
     else:
         is_waiting = not item.spec.depends_on and state.now_ms - item.created_at_ms > MAX_TRAINING_WAIT_MS
     advice = f"run `ringrift-node why {item.work}`"
     return (BottleneckKind.TRAINING, "training, which is waiting for a node", advice) if is_waiting else None
+
+
+def _waits_for_file_of_unreachable_node(state: State, job: Job) -> bool:
+    if not input_waits.is_preparing(job):
+        return False
+    unreachable_nodes = {name for name, node in state.peers.items() if node.status is not PeerStatus.ALIVE}
+    if not unreachable_nodes:
+        return False
+    return any(unreachable_nodes.issuperset(file.holders) for file in input_waits.iter_missing_files(state, job))
 
 
 def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:

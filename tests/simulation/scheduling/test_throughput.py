@@ -9,10 +9,12 @@ from statistics import median
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function
+from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit
 from statemachine.commands.origins import Purpose
@@ -20,6 +22,8 @@ from statemachine.commands.plans import Format, StartPlan
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import has_purpose
+from statemachine.schema.jobs import Job
+from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Retention
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs
@@ -328,6 +332,27 @@ def test_the_bottleneck_names_a_small_window_and_a_trainer_without_a_node() -> N
     simulation.run(400)
     bottleneck = simulation.find_bottleneck(KEY)
     assert (bottleneck.kind, "ringrift-node why" in bottleneck.advice) == ("training", True)
+
+
+@pytest.mark.parametrize("pacing", ["independent", "lockstep"])
+def test_the_bottleneck_names_a_trainer_that_waits_for_a_file_of_an_unreachable_node(pacing: str) -> None:
+    config = build_project_config(PROJECT_COSTS, pacing=pacing, fixed_sizes=("ahead_games",))
+    simulation = start(PROJECT_COSTS, config, slots=8)
+    (other_node,) = simulation.add_nodes(1, slots=0)
+    state = simulation.state
+
+    def find_training_job() -> Job | None:
+        while simulation.run_policies(step_ms=0):
+            pass
+        return next((job for job in simulation.list_live_jobs() if job.work_type == "training"), None)
+
+    simulation.run_until(find_training_job)
+    job = find_training_job()
+    games_file = next(digest for digest in state.work[job.work].reads if state.artifacts[digest].kind == "games")
+    simulation.apply(AddHolder(games_file, other_node), DropHolder(games_file, job.peer), step_ms=0)
+    assert job.work not in str(simulation.find_bottleneck(KEY))
+    state.peers[other_node] = replace(state.peers[other_node], status=PeerStatus.SUSPECT)
+    assert job.work in BottleneckFinder(state).find_bottleneck(KEY, state.configs()[KEY]).advice
 
 
 def test_without_a_baseline_only_a_model_that_has_played_a_match_plays_games() -> None:
