@@ -13,6 +13,7 @@ from typing import Any
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.schema.jobs import Job
+from statemachine.work.window import is_from_collapsed_model
 from statemachine.work.window_size import compute_window_size_in_games
 from tests.simulation.scheduling.simulation import Simulation, read
 
@@ -74,7 +75,9 @@ class LongRun(Simulation):
         files = state.work[job.work].reads
         games = sum(state.artifacts[digest].counts["games"] for digest in files)
         played = int(state.work[job.work.removesuffix("-export")].spec.params["games_seen"])
-        wanted = min(played, self.window(job.config, played))
+        entries = state.index.games[job.config]
+        omitted = sum(count for _, digest, _, count, _, _ in entries if is_from_collapsed_model(state, digest))
+        wanted = min(played - omitted, self.window(job.config, played))
         assert games >= wanted, f"{job.work} reads {games} games, but its window has {wanted}"
         self.last_read[job.config] = wanted, games, len(files)
 
