@@ -349,7 +349,11 @@ class SshDriver:
 
     async def kill_leftover_processes(self, folder: Path) -> bool:
         response = await self._connection.call("end_leftovers", name=folder.name)
-        await self._fetch_final_logs_and_exit_record(folder)
+        try:
+            await self._fetch_final_logs_and_exit_record(folder)
+        except OSError as error:
+            # Callers repeat a failed kill, so an unwritable disk on the gateway would keep the job from ending.
+            log.warning("event=final_logs_not_fetched host=%s directory=%s error=%s", self.name, folder.name, error)
         return bool(response["ended"])
 
     def _run_in_background(self, call: Coroutine[Any, Any, object]) -> None:
