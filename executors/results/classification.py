@@ -45,6 +45,7 @@ from executors.results.exit_status import (
     has_exited_successfully,
     was_program_stopped,
 )
+from executors.results.killed_shims import NO_EXIT_RECORD_ERROR
 from executors.results.outcome import Failure, Success
 from executors.results.output_errors import OUT_OF_MEMORY_ADVICE, Cause, find_cause
 from executors.results.validation import parse_and_validate_result_file
@@ -94,7 +95,7 @@ def classify_job_outcome(
             return Failure(
                 "stopped", "the job was asked to stop and has no exit code; its program had not started, or was killed"
             )
-        return Failure("infrastructure", "another process killed the job's shim, so the job was terminated")
+        return Failure("infrastructure", NO_EXIT_RECORD_ERROR)
     succeeded = has_exited_successfully(ended, template)
     failure = classify_failed_exit(ended, template, stderr, stdout, notice)
     stopped = was_program_stopped(ended, stop_cause)

@@ -33,6 +33,9 @@ OVERRUN_SHARE = 0.1
 #: The signal with which the shim has ended the job, by the cause in its exit record.
 SIGNALS_BY_CAUSE = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
 
+NO_EXIT_RECORD_ERROR = (
+    "the job's shim left no exit record; check whether the shim was killed, or the disk is full or read-only"
+)
 SHIM_SIGNAL_ADVICE = (
     "The cluster did not send this signal. Check the program for commands such as `kill $PPID` or `pkill -f python`."
 )
@@ -82,7 +85,7 @@ def classify_killed_shim(job: str, evidence: KillEvidence) -> Failure:
     fullest = max(evidence.samples, key=lambda sample: sample.used_bytes)
     usage = f"{_format_size(fullest.used_bytes)} of {_format_size(fullest.limit_bytes)}"
     if not _has_memory_run_out(evidence, fullest):
-        error = f"the job was killed together with its shim, with no sign that memory ran out ({usage} in use)"
+        error = f"{NO_EXIT_RECORD_ERROR}. There is no sign that memory ran out ({usage} in use)"
         return Failure("infrastructure", error, KILLED_EXIT_CODE)
     cause = "memory probably ran out, and all jobs of the node were killed"
     culprit = _find_likely_culprit(evidence.samples, fullest)
