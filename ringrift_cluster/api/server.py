@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import socket
@@ -27,6 +28,8 @@ from ringrift_cluster.connections.listener import HttpListener, ProtocolWithTran
 log = logging.getLogger("ringrift.api")
 
 BACKLOG = 2048
+#: How long a stopping server waits for the requests that it has cancelled.
+CANCELLED_REQUESTS_WAIT_S = 1.0
 
 
 class NodeHttpServer(uvicorn.Server):
@@ -65,6 +68,21 @@ class NodeHttpServer(uvicorn.Server):
             for listening_socket in sockets or ()
         ]
         self.started = True
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        """Stop the server without logging a traceback for each request that outlasts the grace period."""
+        server_log = logging.getLogger("uvicorn.error")
+        server_log.addFilter(_is_unrelated_to_cancellation)
+        try:
+            await super().shutdown(sockets)
+            if cancelled_requests := set(self.server_state.tasks):
+                await asyncio.wait(cancelled_requests, timeout=CANCELLED_REQUESTS_WAIT_S)
+        finally:
+            server_log.removeFilter(_is_unrelated_to_cancellation)
+
+
+def _is_unrelated_to_cancellation(record: logging.LogRecord) -> bool:
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
 
 
 def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:

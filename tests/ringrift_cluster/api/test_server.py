@@ -74,3 +74,19 @@ async def test_head_over_a_socket_has_no_body(served: httpx.AsyncClient) -> None
     assert (head.status_code, head.content) == (200, b"")
     assert int(head.headers["content-length"]) > 100
     assert (await served.get("/status")).status_code == 200
+
+
+async def test_a_stop_logs_no_traceback_for_a_request_that_it_cancels(
+    services: Services, connections: ConnectionTracker, caplog: pytest.LogCaptureFixture
+) -> None:
+    with _open_http_socket(SimpleNamespace(bind="127.0.0.1", port=0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        server = create_http_server(services, connections, None)
+        server.config.timeout_graceful_shutdown = 0
+        serving = asyncio.create_task(server.serve(sockets=[listener]))
+        async with httpx.AsyncClient(base_url=url) as client, client.stream("GET", "/events?since=-1&follow=true"):
+            (request,) = server.server_state.tasks
+            server.should_exit = True
+            await serving
+            await asyncio.wait([request])
+    assert [record for record in caplog.records if record.exc_info] == []
