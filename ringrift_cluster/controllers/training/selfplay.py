@@ -38,11 +38,12 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
+from statemachine.reasons import add_reason_code
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.types import Input, Needs
+from statemachine.types import Input, Needs, ReasonCode
 from statemachine.work import availability
 from statemachine.work.window import has_collapsed
 
@@ -168,10 +169,14 @@ def _cancel_jobs_of_collapsed_models(state: State, key: str) -> list[Command]:
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     items = (state.work[job.work] for job in jobs if job.config == key and not job.rank)
     return [
-        CancelWork(item.work, "the item's model has collapsed")
+        _cancel_outdated_item(state, item.work, "the item's model has collapsed")
         for item in items
         if item.status in LIVE_WORK and has_purpose(item, Purpose.SELFPLAY) and has_collapsed(state, item.spec.model)
     ]
+
+
+def _cancel_outdated_item(state: State, name: str, reason: str) -> Command:
+    return add_reason_code(state.cluster, CancelWork(name, reason), ReasonCode.OUTDATED_INPUT)
 
 
 def _refill_queue(state: State, key: str, config: GameConfig, model: str, target: int) -> list[Command]:
@@ -179,10 +184,11 @@ def _refill_queue(state: State, key: str, config: GameConfig, model: str, target
     group = state.index.group("selfplay", key)
     lost_items = _list_items_with_lost_inputs(state, key, model)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
-    commands: list[Command] = [CancelWork(work=name, reason=reason) for name in lost_items]
+    commands: list[Command] = [_cancel_outdated_item(state, name, reason) for name in lost_items]
     outdated_items = sorted(set(_list_items_of_earlier_models(state, key, model)) - set(lost_items))
     role = "the champion" if selfplay.played_by == "champion" else "the model that plays"
-    commands += [CancelWork(work=name, reason=f"the item's model is no longer {role}") for name in outdated_items]
+    outdated_reason = f"the item's model is no longer {role}"
+    commands += [_cancel_outdated_item(state, name, outdated_reason) for name in outdated_items]
     cancelled_count = len(commands)
 
     pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - cancelled_count

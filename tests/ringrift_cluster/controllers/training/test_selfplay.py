@@ -14,12 +14,14 @@ from ringrift_cluster.scheduler.selfplay_failures import MIN_BACKOFF_MS
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
-from statemachine.commands.work import AddWork, CancelWork, PlaceWork
+from statemachine.commands.work import AddWork, CancelWork, PlaceWork, RetryWork
+from statemachine.errors import Code, Refused
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, RECORDED_RATINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
+from statemachine.work.manual_retries import refuse_retry_of_obsolete_item
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
@@ -204,3 +206,15 @@ def test_items_are_divided_by_share_and_what_one_cannot_use_goes_to_the_others(
         total, dict(zip(names, shares, strict=False)), dict(zip(names, most, strict=False))
     )
     assert tuple(divided[name] for name in sorted(divided)) == given
+
+
+def test_an_item_that_the_pipeline_has_replaced_is_not_retried_unlike_an_item_that_a_user_cancelled() -> None:
+    cluster = promoted()
+    cancelled_by_user, replaced = (command.work for command in queue_selfplay(cluster.state))
+    assert models_of_the_stock(cluster) == [NEW, NEW]
+    cluster.apply_steps(CancelWork(cancelled_by_user), RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
+    assert models_of_the_stock(cluster) == [OLD, OLD]
+    cluster.apply_steps(RetryWork(cancelled_by_user))
+    with pytest.raises(Refused) as refusal:
+        refuse_retry_of_obsolete_item(cluster.state, cluster.state.work[replaced])
+    assert refusal.value.code is Code.CONFLICT
