@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.artifacts.durability import Durability, count_copies
-from statemachine.artifacts.shortfall import combine_shortfalls, measure_shortfall
+from statemachine.artifacts.shortfall import combine_shortfalls, count_files_without_holder, measure_shortfall
 from statemachine.commands.artifacts import AddHolder, DropHolder, ReportCorruptCopy
 from statemachine.commands.peers import DrainPeer, JoinPeer, LeavePeer
 from statemachine.settings import Artifacts
@@ -42,6 +42,16 @@ def test_the_search_through_the_indexes_agrees_with_the_answer_for_each_file(see
     for copies in range(4):
         expected = {digest for digest, row in rows.items() if count_copies(row, {*nodes}) < copies}
         assert durability.find_files_lacking_copies(rows, {*nodes}, copies) == expected
+
+
+def test_files_without_a_holder_count_as_lost_unless_their_kind_needs_no_copy():
+    cluster = fleet("s1")
+    cluster.apply_steps(change_setting("artifacts", Artifacts(copies={"default": 1, "scratch": 0})))
+    cluster.apply_steps(file(X, "s1", "games"), file(Y, "s1", "scratch"), file(Z, "s1", "games"))
+    cluster.apply_steps(DropHolder(X, "s1"), DropHolder(Y, "s1"))
+    assert (count_files_without_holder(cluster.state), measure_shortfall(cluster.state).lost) == (1, {X})
+    cluster.apply_steps(AddHolder(X, "s1"))
+    assert count_files_without_holder(cluster.state) == 0
 
 
 def test_a_cluster_needs_no_more_copies_than_it_has_storage_nodes():

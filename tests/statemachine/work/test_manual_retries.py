@@ -9,14 +9,18 @@ from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.work import AddWork2, AddWork3, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS, SUPPORTED_FEATURE_LEVEL
+from statemachine.origins import add_item_origin, build_pipeline_origin
+from statemachine.reasons import add_reason_code
 from statemachine.schema.artifacts import TRAINING_STATE
-from statemachine.types import Evidence, Format, Input, Output, Take
+from statemachine.types import Evidence, Format, Input, Output, ReasonCode, Take
 from statemachine.work.chains import NEXT_ITEM
+from statemachine.work.manual_retries import explain_why_item_is_obsolete
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -159,3 +163,13 @@ def test_a_gang_whose_input_does_not_exist_fails_and_can_be_retried_after_an_upl
 def test_other_infrastructure_failures_requeue_the_item(assignment: tuple[Step, ...]) -> None:
     cluster = cluster_with(add_work("w", inputs=READS_FILE), *assignment)
     assert cluster.apply_steps(fail_job("w", "infrastructure")) == "pending"
+
+
+@pytest.mark.parametrize("code", [ReasonCode.OUTDATED_INPUT, ReasonCode.OTHER])
+def test_self_play_is_not_retried_after_the_pipeline_has_replaced_it(code: ReasonCode) -> None:
+    cluster = given()
+    origin = build_pipeline_origin(Purpose.SELFPLAY)
+    cluster.apply_steps(add_item_origin(cluster.state.cluster, add_work("games"), origin))
+    cluster.apply_steps(add_reason_code(cluster.state.cluster, CancelWork("games", "cancelled"), code))
+    is_obsolete = bool(explain_why_item_is_obsolete(cluster.state, cluster.state.work["games"]))
+    assert is_obsolete == (code is ReasonCode.OUTDATED_INPUT)
