@@ -100,7 +100,8 @@ class Session:
     """Tracks a client's node addresses, the current leader, and the log index of the client's last write.
 
     `timeout_s` limits a single request, and `retry_s` limits a call including its retries. `contact_s` replaces
-    `retry_s` until a node has responded for the first time. Every write carries a request ID, so retrying it is safe.
+    `retry_s` if every address has been tried and no node has ever responded. Every write carries a request ID, so
+    retrying it is safe.
     """
 
     def __init__(
@@ -214,6 +215,7 @@ class Session:
         ambiguous_problem: ProblemDocument | None = None
         node_problem: ProblemDocument | None = None
         unreachable_leaders: set[str] = set()
+        untried_urls = set(self._addresses)
         most_fetched_bytes = transfer_restarts = 0
         while True:
             node_url = self._choose_node_url((at_leader or write) and self._is_direct)
@@ -226,6 +228,7 @@ class Session:
                 self._timeout_s + timeout_s,
             )
             response = yield Open(send) if opens else send
+            untried_urls.discard(node_url)
             problem = self._update_status_and_extract_error(node_url, response)
             if problem is None:
                 return response  # type: ignore[no-any-return]  # The reply to Send is an HttpReply.
@@ -249,7 +252,9 @@ class Session:
                 # The node is making progress with a large file, which can take longer than any fixed limit.
                 most_fetched_bytes, start_time = fetched_bytes, self._clock()
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _parse_retry_after_seconds(response))
-            if not should_retry or self._clock() + wait_s > start_time + self._get_retry_time_limit_s():
+            # A node that accepts no connection can use up `contact_s` before the other nodes have been tried.
+            time_limit_s = self._retry_s if untried_urls else self._get_retry_time_limit_s()
+            if not should_retry or self._clock() + wait_s > start_time + time_limit_s:
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
                 if node_problem is not None and (is_unreachable_hint or isinstance(response, HttpReply)):

@@ -254,6 +254,20 @@ def test_definite_failure_is_not_reported_as_unknown_outcome() -> None:
     assert nobody.clock.now <= 1
 
 
+def test_a_node_that_hangs_before_it_accepts_a_connection_does_not_hide_the_other_nodes() -> None:
+    class HangingPlay(Play):
+        def _answer(self, request: Send) -> HttpReply | RequestFailure:
+            self.clock.now += 3
+            return super()._answer(request)
+
+    play = HangingPlay("a:8770,b:8770,c:8770", contact_s=2).given("c:8770", ok(LEADER))
+    assert play.run(Operations.leader(play)).leader_id == "b"
+    nobody = HangingPlay("a:8770,b:8770,c:8770", contact_s=2)
+    with pytest.raises(Unreachable):
+        nobody.run(Operations.leader(nobody))
+    assert len(nobody.sent) == 3
+
+
 @pytest.mark.parametrize(
     ("status", "code", "kind"),
     [
