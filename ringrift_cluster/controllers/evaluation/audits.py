@@ -30,6 +30,7 @@ from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
+from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from statemachine.work.pinned_templates import build_pinned_template
 from statemachine.work.project_versions import find_project_version_of_job
 
@@ -107,13 +108,15 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
     if not spec.template or not other_nodes:
         return None
     played_size = _build_size_params_of_shorter_match(spec, match, games_per_group(config))
+    # An audit belongs to the pipeline, so a user's parameter could otherwise make it a stage of a training item.
+    params = {name: value for name, value in spec.params.items() if name not in (NEXT_ITEM, TRAINING_ITEM)}
     item = AddWork(
         work=audit_name,
         work_type="audit",
         config=spec.config,
         priority=spec.priority,
         template=spec.template,
-        params={"seed": str(derive_seed_from_id(spec.work)), **spec.params, **played_size, AUDITED: match.match},
+        params={"seed": str(derive_seed_from_id(spec.work)), **params, **played_size, AUDITED: match.match},
         inputs=spec.inputs,
         needs=replace(needs, peers=tuple(other_nodes[:MAX_PEERS])),
         max_attempts=1,

@@ -9,6 +9,7 @@ from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot
 from ringrift_cluster.monitoring.alerts.deviations import compare_repeated_evaluations
 from statemachine.commands.matches import RecordMatch
 from statemachine.feature_levels import MATCH_AUDITS, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
+from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -23,7 +24,9 @@ from tests.support.state_machine import (
 )
 
 
-def evaluated(permille: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+def evaluated(
+    permille: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL, params: dict[str, str] | None = None
+) -> StateMachineCluster:
     """Build a cluster with two nodes and an evaluation that node `a` completed."""
     cluster = given(join_node("a"), join_node("b"), define_game_config(), level=level)
     if level >= MATCH_AUDITS:
@@ -33,7 +36,9 @@ def evaluated(permille: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL) -> Sta
         )
     result = build_pair_result("heuristic", "random", 3, 1)
     cluster.apply_steps(
-        add_work("e", "evaluation", params={"groups": "4"}), assign_work("e", "a"), complete_job("e", match=result)
+        add_work("e", "evaluation", params=params or {"groups": "4"}),
+        assign_work("e", "a"),
+        complete_job("e", match=result),
     )
     return cluster
 
@@ -54,6 +59,12 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once(level: int):
     (found,) = compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
     assert queue_evaluation_spot_checks(cluster.state) == [], "a repetition is not repeated"
+
+
+def test_the_parameters_of_a_user_do_not_make_an_audit_a_stage_of_training():
+    cluster = evaluated(params={TRAINING_ITEM: "training", NEXT_ITEM: "export", "groups": "4"})
+    *_, audit = queue_evaluation_spot_checks(cluster.state)
+    assert audit.params.keys() & {TRAINING_ITEM, NEXT_ITEM, "groups"} == {"groups"}
 
 
 def test_no_audit_when_disabled_or_uninformative():
