@@ -219,17 +219,19 @@ async def test_what_can_never_work_on_a_host_fails_with_the_reason(
         assert (row.error_class, row.error) == ("user", "embedded null byte")
 
 
-async def test_internal_error_fails_an_ended_job_although_the_gateway_cannot_store_its_exit_record(
+async def test_the_processes_of_an_ended_job_are_killed_although_the_gateway_cannot_store_its_exit_record(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def raise_internal_error(runner: JobRunner) -> None:
-        runner.process = None  # As after reattaching to a job that has ended.
+    results: list[bool] = []
+
+    async def kill_with_unwritable_record(runner: JobRunner) -> None:
         (runner.folder.path / "exit.json").unlink(missing_ok=True)
         (runner.folder.path / "exit.json").mkdir()  # Unlike permissions, a directory also stops root from writing.
+        results.append(await runner.resources.driver.kill_leftover_processes(runner.folder.path))
         raise RuntimeError("a bug")
 
-    monkeypatch.setattr(JobRunner, "_run_post_run_steps", raise_internal_error)
+    monkeypatch.setattr(JobRunner, "_run_post_run_steps", kill_with_unwritable_record)
     async with run_ssh_gateway(server, tmp_path) as one:
         job = one.assign_job("w1", build_python_template(GAMES))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
-        assert one.cluster.state.jobs[job.job].error_class == "infrastructure"
+        assert (results, one.cluster.state.jobs[job.job].error_class) == ([True], "infrastructure")
