@@ -90,3 +90,11 @@ def test_a_dry_run_leaves_no_temporary_directory(
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     tried(template(tmp_path, **change), "-p", "games=3", "--dry-run", code=code)
     assert not list(tmp_path.glob("ringrift-*"))
+
+
+def test_a_dry_run_keeps_the_directory_that_the_user_has_named(tmp_path: Path) -> None:
+    notes = tmp_path / "mine" / "notes.txt"
+    notes.parent.mkdir()
+    notes.write_text("keep")
+    tried(template(tmp_path), "-p", "games=3", "--dry-run", "--folder", str(notes.parent))
+    assert notes.read_text() == "keep"
