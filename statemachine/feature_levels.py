@@ -309,3 +309,5 @@ LEARNER_TUNING = 6
 IMPORT_QUEUES = 6
 #: Each config keeps the game lengths, draws and seat scores that its self-play jobs report.
 GAME_STATISTICS = 6
+#: A template chooses whether its program's stdout and stderr are pipes or regular files.
+STDIO_FILES = 7

@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     DIRECTORY_OUTPUTS,
     EXTRA_OUTPUT_COUNTS,
     SEAT_COUNTS,
+    STDIO_FILES,
     STOP_TARGETS,
     TRAINING_STATES,
     TREE_EXCLUSIONS,
@@ -139,3 +140,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     #: only the topmost processes that handle the signal, so that a trainer's data loaders keep running while it saves.
     #: `projects add` sets `main` for new stages.
     stop_target: Annotated[Literal["group", "main"], SinceLevel(STOP_TARGETS)] = "group"
+    #: Whether the program's stdout and stderr are `pipes` or regular `files`. Only files support `fsync` and `seek`,
+    #: and only pipes keep the earlier output after `> /dev/stdout`. `auto` is a pipe, unless the command or its script
+    #: names the stream's log, such as `stdout.log`.
+    stdio: Annotated[Literal["auto", "pipes", "files"], SinceLevel(STDIO_FILES)] = "auto"
