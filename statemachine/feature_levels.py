@@ -8,7 +8,7 @@ To find the commands that a rule adds, search `statemachine/commands/` for `requ
 """
 
 #: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 6
+SUPPORTED_FEATURE_LEVEL = 7
 #: A level higher than any real feature level.
 NEWEST = 1_000
 #: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
