@@ -109,8 +109,7 @@ class RootCommandGroup(Group):
                 return None
             target = extension.load_command(path)
         else:
-            package = "compat" if is_hidden else "cli"
-            target = getattr(import_module(f"ringrift_cluster.{package}.commands.{module}"), attribute)
+            target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
         command = target if isinstance(target, click.Command) else Command(path.split()[-1], target)
         self._add_aliases_and_default(command, path)
         return _copy_as_hidden_command(command) if is_hidden else command
@@ -248,7 +247,7 @@ def run_command_line() -> None:
     """Run the command-line interface and exit the process."""
     completion_request = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
     if completion_request.startswith("complete_"):
-        from ringrift_cluster.compat.commands.completion import answer_legacy_completion_request
+        from ringrift_cluster.cli.commands.legacy.completion import answer_legacy_completion_request
 
         raise SystemExit(
             not answer_legacy_completion_request(build_application(), completion_request.removeprefix("complete_"))

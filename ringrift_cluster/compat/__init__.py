@@ -7,15 +7,15 @@
 | job reports that specify a work item instead of a job | `reports` | converted to a report for the item's job |
 | names of fields, parameters, counts and events | `names` | mapped to the current names |
 | names of CLI commands | `cli_names` | mapped to the current names |
-| the `gauntlet` and `abtest` commands, and completion scripts | `commands` | kept, but not listed in the help |
 | environment variables | `variables` | mapped to node settings |
-| the root token in a CLI environment variable | `shell_fallbacks` | used if no other setting provides a token |
 | background loops in `/status` | `loops` | mapped to the loops that replace them |
 
-Other compatibility code is outside this package, because lower layers need it or it belongs to another feature:
+This package is the lowest layer of the server. Compatibility code that belongs to another layer is outside it:
 
 | Legacy interface | Defined in |
 |---|---|
+| the `gauntlet` and `abtest` commands, and completion scripts | `ringrift_cluster/cli/commands/legacy/` |
+| the root token in a CLI environment variable | `ringrift_cluster/config/shell_fallbacks.py` |
 | Python module names | `statemachine/old_names.py` |
 | records, commands and settings of released feature levels | `SinceLevel` in `statemachine/versioned_structs.py` |
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |

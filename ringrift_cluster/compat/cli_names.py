@@ -68,11 +68,11 @@ COMMANDS = {
     "tournaments": "tournament",
     "voter": "cluster voters",
 }
-#: Path to (module in `compat.commands`, attribute), for commands that no help lists and that are not an alias, because
+#: Path to (module in `cli.commands`, attribute), for commands that no help lists and that are not an alias, because
 #: their arguments or output differ from those of every standard command.
 HIDDEN_COMMANDS = {
-    "abtest": ("abtests", "app"),
-    "gauntlet": ("gauntlets", "app"),
+    "abtest": ("legacy.abtests", "app"),
+    "gauntlet": ("legacy.gauntlets", "app"),
 }
 #: For each command, the option name from an earlier release and the standard name.
 OPTIONS = {

@@ -23,7 +23,6 @@ import psutil
 from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
-from ringrift_cluster.compat.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
 from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
@@ -53,6 +52,7 @@ from ringrift_cluster.config.network_exposure import (
 )
 from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
 from ringrift_cluster.config.voter_entry import (
     build_data_dir_conflict_error,
     check_settings_match_voter_entry,

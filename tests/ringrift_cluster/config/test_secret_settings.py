@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.compat.shell_fallbacks import resolve_cli_environment_fallbacks
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.shell_fallbacks import resolve_cli_environment_fallbacks
 from tests.ringrift_cluster.config.conftest import THREE
 from tests.support.messages import mentions, raises_with
 
