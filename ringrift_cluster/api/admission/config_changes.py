@@ -12,9 +12,12 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission import config_limits, config_sizes, learner_values
 from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
-    is_job_parameter,
 )
-from ringrift_cluster.api.admission.config_warnings import list_config_warnings, list_pacing_warnings
+from ringrift_cluster.api.admission.config_warnings import (
+    list_changed_value_warnings,
+    list_config_warnings,
+    list_pacing_warnings,
+)
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
@@ -206,20 +209,10 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
         for path in dict.fromkeys([*requested_paths, *changed_paths])
     ]
     changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
-    warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
+    warnings = list_changed_value_warnings(state, new_config, changes)
     warnings += learner_values.check_values_take_effect(new_parameters, paths_by_name)
     warnings += list_pacing_warnings(state, key, config, new_config)
     return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
-
-
-def _describe_doubtful_change(change: ChangedValue) -> str:
-    if not is_job_parameter(change.path) or change.new is None or change.new == change.old:
-        return ""
-    if change.new == "default":
-        return f"{change.path} was not reset; the program now receives the text 'default'"
-    if change.old is not None and setting_fields.is_number(change.old) and not setting_fields.is_number(change.new):
-        return f"{change.path} was a number, but the program now receives the text {change.new!r}"
-    return ""
 
 
 def _require_templates(state: State, names: set[str]) -> None:

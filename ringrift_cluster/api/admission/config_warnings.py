@@ -7,9 +7,13 @@ from collections.abc import Collection
 
 from executors.jobs.templates import used_parameter_names
 from executors.text.suggestions import known_names_hint
+from ringrift_cluster.api.admission.config_parameters import is_job_parameter
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
 from ringrift_cluster.controllers.work_defaults import list_unused_names
-from ringrift_cluster.protocol.setting_fields import PARAMS, list_stage_paths
+from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements, describe_unused_gpu_memory
+from ringrift_cluster.projects.requirements import iter_config_stages
+from ringrift_cluster.protocol.configs import ChangedValue
+from ringrift_cluster.protocol.setting_fields import PARAMS, is_number, list_stage_paths
 from statemachine import queries
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.branches import STEPS, STEPS_SCHEDULE
@@ -36,6 +40,29 @@ def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list
     if restored := {path: old_values[path] for path in changes if path in old_values and path not in used_values}:
         advice = f"run `ringrift-node configs set {key} {_format_assignments(restored)}`, and then {advice}"
     return [f"changing {', '.join(changes)} has no effect on {key}, because {reason}; to train a new network, {advice}"]
+
+
+def list_changed_value_warnings(state: State, config: GameConfig, changes: Collection[ChangedValue]) -> list[str]:
+    """Return the warnings about the parameters and requirements that a request sets. `config` has the new values."""
+    warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
+    stage_paths = {change.path.partition(".needs.")[0] for change in changes}
+    needs_by_stage = [
+        (name, state.resource_needs(stage)) for name, path, stage in iter_config_stages(config) if path in stage_paths
+    ]
+    if needs_by_stage:
+        warnings += describe_unused_gpu_memory(needs_by_stage)
+        warnings += describe_unmet_requirements(needs_by_stage, list(state.peers.values()))
+    return warnings
+
+
+def _describe_doubtful_change(change: ChangedValue) -> str:
+    if not is_job_parameter(change.path) or change.new is None or change.new == change.old:
+        return ""
+    if change.new == "default":
+        return f"{change.path} was not reset; the program now receives the text 'default'"
+    if change.old is not None and is_number(change.old) and not is_number(change.new):
+        return f"{change.path} was a number, but the program now receives the text {change.new!r}"
+    return ""
 
 
 def list_pacing_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> list[str]:

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
-from msgspec.structs import replace
 
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
@@ -28,7 +27,6 @@ from ringrift_cluster.cli.render.configs import (
 )
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.configs import (
     LIMIT_NAMES,
     ConfigChanged,
@@ -37,10 +35,8 @@ from ringrift_cluster.protocol.configs import (
     prefer_selfplay_parameter,
 )
 from ringrift_cluster.protocol.overview import ConfigOverview
-from ringrift_cluster.protocol.setting_fields import list_stage_paths
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.branches import INITIAL
-from statemachine.settings.game_configs import GameConfig
 
 app = Group(
     help="""Create, change and pause the games that are being trained.
@@ -136,22 +132,8 @@ def set_config_values(
     """
     new_values = parse_assignments(values)
     result = call.client.config_set(config, new_values, expected_version=expected_version, by=by)
-    warnings = [*result.warnings, *_describe_unmet_new_requirements(call.client, result)]
-    call.emit(replace(result, warnings=warnings), _format_change)
+    call.emit(result, _format_change)
     warn_about_assigned_units(result, new_values)
-
-
-def _describe_unmet_new_requirements(client: Client, result: ConfigChanged) -> list[str]:
-    """Return a warning for the stages whose requirements have changed and that no current node can run."""
-    changed_stage_paths = {value.path.partition(".needs")[0] for value in result.values if ".needs" in value.path}
-    if not changed_stage_paths:
-        return []
-    from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements  # It is slow.
-
-    config = msgspec.json.decode(client.setting(f"config/{result.config.config}").value, type=GameConfig)
-    names = (name for name, path in list_stage_paths(config).items() if path in changed_stage_paths)
-    needs_by_stage = [(name, needs) for name in names if (needs := config.stages[name].needs)]
-    return describe_unmet_requirements(needs_by_stage, client.peers().peers)
 
 
 def _format_change(result: ConfigChanged) -> Iterable[Printable]:

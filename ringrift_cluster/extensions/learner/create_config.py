@@ -15,7 +15,6 @@ from executors.game_rules import openspiel_rules, python_games
 from executors.game_rules.trial_reports import BoardReading, TrialGames
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
-from ringrift_cluster.cli.commands.projects.requirement_output import describe_unmet_requirements
 from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import CliContext
@@ -24,6 +23,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
+from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.protocol.base import View

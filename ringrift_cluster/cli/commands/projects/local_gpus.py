@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from executors.agent.interactive import trial_gpus
-from ringrift_cluster.cli.commands.projects.requirement_output import list_stage_names
+from ringrift_cluster.diagnostics.unmet_requirements import list_stage_names
 from ringrift_cluster.projects.manifest import Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.peers import GpuView

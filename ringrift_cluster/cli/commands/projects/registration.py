@@ -23,6 +23,7 @@ from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
+from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.projects import capabilities as abilities
 from ringrift_cluster.projects import (
     code_versions,
@@ -336,9 +337,7 @@ class ProjectRegistration:
         warnings = [
             *requirement_output.describe_gpu_use(self.project, stages, has_gpus=self._cluster_gpus.offered > 0),
             *requirement_output.describe_replaced_requirements(settings, manually_changed_configs),
-            *requirement_output.describe_unmet_requirements(
-                ((entry.stage, entry.needs) for entry in stages), self._client.peers().peers
-            ),
+            *describe_unmet_requirements(((entry.stage, entry.needs) for entry in stages), self._client.peers().peers),
         ]
         for key in self.keys:
             players = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig).players

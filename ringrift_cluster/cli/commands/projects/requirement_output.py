@@ -1,31 +1,26 @@
-"""Describes the requirements of a project's stages, and warns about those that are removed, replaced or unmet."""
+"""Describes the requirements of a project's stages, and warns about those that are removed or replaced."""
 
 from __future__ import annotations
 
 import shlex
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
 from ringrift_cluster.cli.render.format import format_byte_size
-from ringrift_cluster.projects.manifest import FILE, PLAY, SHOW, Project
+from ringrift_cluster.diagnostics.unmet_requirements import describe_unused_gpu_memory, list_stage_names
+from ringrift_cluster.projects.manifest import FILE, Project
 from ringrift_cluster.projects.requirements import (
     StageRequirements,
     iter_config_stages,
-    list_idle_nodes,
     read_stage_requirements,
     read_template_needs,
 )
 from ringrift_cluster.protocol.work import NewWork
-from ringrift_cluster.scheduler.shortfalls import describe_shortfall, sort_shortfalls_by_closeness
-from statemachine.schema.peers import Peer
-from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Needs
-from statemachine.work.eligibility import asks_for_cores, find_placement_obstacle
-from statemachine.work.gang_members import iter_gang_pools_of_node
+from statemachine.work.eligibility import asks_for_cores
 
 
 def format_needs(needs: Needs, work_type: str = "") -> str:
@@ -52,47 +47,6 @@ def format_needs(needs: Needs, work_type: str = "") -> str:
     return ", ".join(parts)
 
 
-def list_stage_names(names: Iterable[str]) -> str:
-    """Format stage names as they appear in ringrift.toml, without duplicates."""
-    return ", ".join(f"[{name}]" for name in dict.fromkeys(names))
-
-
-def describe_unmet_requirements(needs_by_stage: Iterable[tuple[str, Needs]], peers: Sequence[Peer]) -> list[str]:
-    """Return a warning for each reason that no current node can run a stage."""
-    nodes = list_idle_nodes(peers)
-    stages_by_shortage: dict[str, list[str]] = {}
-    for stage, needs in needs_by_stage:
-        is_queued = stage not in (SHOW, PLAY)
-        if is_queued and (shortage := _describe_shortage(nodes, stage, needs)):
-            stages_by_shortage.setdefault(shortage, []).append(stage)
-    return [
-        f"no current node can run {list_stage_names(stages)}: {shortage}; these jobs wait until a suitable node joins "
-        "or the autoscaler launches one"
-        for shortage, stages in stages_by_shortage.items()
-    ]
-
-
-def _describe_shortage(nodes: Sequence[Peer], stage: str, needs: Needs) -> str:
-    """Describe what the closest node lacks for a stage, or return an empty string if enough nodes are suitable."""
-    if not nodes:
-        return "no node accepts jobs"
-    if needs.gpus and not any(node.facts.gpus for node in nodes):
-        return "none has a GPU"
-    suitable_nodes, node_shortfalls = [], []
-    for node in nodes:
-        if obstacle := find_placement_obstacle(node, stage, needs, (), Limits()):
-            node_shortfalls.append((node, describe_shortfall(obstacle, node, stage, needs, (), Limits())))
-        else:
-            suitable_nodes.append(node)
-    if not suitable_nodes:
-        return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].obstacle.detail
-    pool_sizes = Counter(pool for node in suitable_nodes for pool, _ in iter_gang_pools_of_node(node, needs))
-    largest_size = max(pool_sizes.values(), default=0)
-    if needs.nodes > max(largest_size, 1):
-        return f"a gang needs {needs.nodes} suitable nodes on one gang network, but the largest has {largest_size}"
-    return ""
-
-
 def describe_gpu_use(project: Project, requirements: Sequence[StageRequirements], *, has_gpus: bool) -> Iterator[str]:
     """Yield notes about stages that get no GPU although the user may expect one. `has_gpus` is about the cluster."""
     removed = {entry.stage: entry.declared for entry in requirements if entry.declared.gpus and not entry.needs.gpus}
@@ -108,8 +62,7 @@ def describe_gpu_use(project: Project, requirements: Sequence[StageRequirements]
     elif project.gpus and not any(entry.needs.gpus or entry.declared.gpus for entry in requirements):
         unused = "the cluster's GPUs stay unused" if has_gpus else "no stage requests a GPU"
         yield f"{unused}: add `needs = {{ gpus = 1 }}` to each stage in {FILE} that should get one"
-    if stages := [entry.stage for entry in requirements if entry.needs.vram_bytes and not entry.needs.gpus]:
-        yield f"`vram_bytes` has no effect without `gpus` in the `needs` of {list_stage_names(stages)}; add `gpus = 1`"
+    yield from describe_unused_gpu_memory((entry.stage, entry.needs) for entry in requirements)
 
 
 def describe_replaced_requirements(
