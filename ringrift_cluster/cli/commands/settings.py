@@ -36,7 +36,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
 from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.automatic_sizes import fix_sizes
+from statemachine.settings.automatic_sizes import FIXED_SIZES, fix_sizes, list_sizes_of_paths
 from statemachine.settings.templates import Template
 
 app = Group(
@@ -143,6 +143,7 @@ def change_setting_fields(
     assignments: dict[str, str] = {}
     for text in fields:
         path, new_value = parse_name_value_pair(text, "the field")
+        # Nodes of releases up to 0.6.0 do not respell the parameters of a setting.
         new_value = setting_fields.normalize_job_parameter(
             value, path, new_value, partial(_read_job_template, call.client)
         )
@@ -162,11 +163,18 @@ def change_setting_fields(
             setting_fields.change_field(current.name, value, path, new_value)
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
+        # The node sees only the sizes that differ, but assigning a size its current value must also fix it.
         fix_sizes(value, [path])
     unit_values = list_assigned_setting_values(current.name, value, assignments)
     # The warnings come first, because they may explain why the cluster refuses the value.
     warn_about_unit_values(unit_values)
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
+    if FIXED_SIZES in assignments and list_sizes_of_paths(assignments):
+        # If the assigned list equals the stored list, the node has added the changed sizes. A second write undoes that.
+        last_outcome = call.client.change_setting(
+            current.name, value, expected_version=outcome.result["version"], by=by
+        )
+        outcome = msgspec.structs.replace(last_outcome, warnings=outcome.warnings)
     # A duration or size is shown only as it was stored, because its spelling may suggest another amount.
     unit_paths = {unit_value.name for unit_value in unit_values}
     other_fields = ", ".join(f"{path}={text}" for path, text in assignments.items() if path not in unit_paths)
