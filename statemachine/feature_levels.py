@@ -309,5 +309,10 @@ LEARNER_TUNING = 6
 IMPORT_QUEUES = 6
 #: Each config keeps the game lengths, draws and seat scores that its self-play jobs report.
 GAME_STATISTICS = 6
+
+# Level 7
+
+#: Clients state the newest level that they know. A client that states none gets the fields of the levels below.
+VERSIONED_CLIENTS = 7
 #: A template chooses whether its program's stdout and stderr are pipes or regular files.
 STDIO_FILES = 7
