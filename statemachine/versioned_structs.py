@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from functools import cache
-from itertools import count
 from types import SimpleNamespace, UnionType
 from typing import Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-from msgspec import UNSET, Struct, field
-from msgspec.structs import FieldInfo, asdict, fields, replace
+from msgspec import NODEFAULT, UNSET, Struct, field
+from msgspec.structs import FieldInfo, asdict, fields
 
 from statemachine.feature_levels import BASE_LEVEL
 
@@ -82,23 +81,76 @@ def _omit_unset_fields(value: Struct) -> SimpleNamespace:
     return SimpleNamespace(**set_fields)
 
 
-def minimum_feature_level(value: Struct) -> int:
-    """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
-    return next(level for level in count(BASE_LEVEL) if _convert_to_level_and_back(value, level) == value)
+def minimum_feature_level(value: object) -> int:
+    """Return the lowest feature level that can represent a value, because all later fields have their defaults.
+
+    Fields count at any depth. Only those that a level has changed are visited, because every proposal passes here.
+    """
+    if isinstance(value, dict):
+        value = tuple(value.values())
+    if isinstance(value, (tuple, list)):
+        return max(map(minimum_feature_level, value), default=BASE_LEVEL)
+    level = BASE_LEVEL
+    for versioned in _list_versioned_fields(value.__class__):
+        field_value = getattr(value, versioned.name)
+        if field_value != versioned.default:
+            level = max(level, _compute_level_of_field(versioned, field_value))
+    return level
 
 
-def _convert_to_level_and_back(value: S, level: int) -> S:
-    """Reset the fields that a feature level lacks, and the value's own fields that are outside their range there."""
-    for info, narrower in _list_widened_fields(type(value)):
-        if level < narrower.level and not _has_type(getattr(value, info.name), narrower.earlier_type):
-            value = replace(value, **{info.name: info.default})
-    return convert_struct_to_type(convert_to_feature_level(value, level), type(value))
+class _VersionedField(NamedTuple):
+    """A field that a feature level has added or changed, or whose value can contain such a field."""
+
+    name: str
+    default: object
+    level: int
+    #: The type of the field before each level that has allowed more values.
+    earlier_types: list[NarrowerBelowLevel]
 
 
 @cache
-def _list_widened_fields(kind: type[Struct]) -> list[tuple[FieldInfo, NarrowerBelowLevel]]:
+def _list_versioned_fields(kind: type) -> list[_VersionedField]:
+    if not issubclass(kind, Struct):
+        return []
     hints = get_type_hints(kind, include_extras=True)
-    return [(info, narrower) for info in fields(kind) if (narrower := _read_narrower_annotation(hints[info.name]))]
+    versioned_fields = []
+    for info in fields(kind):
+        hint = hints[info.name]
+        level = _read_since_level_annotation(hint)
+        if level > BASE_LEVEL or _convert_type_hint_to_level(hint, BASE_LEVEL) != hint:
+            earlier_types = [
+                NarrowerBelowLevel(wider_level, _convert_type_hint_to_level(hint, wider_level - 1))
+                for wider_level in _list_widening_levels(hint)
+            ]
+            versioned_fields.append(_VersionedField(info.name, read_field_default(info), level, earlier_types))
+    return versioned_fields
+
+
+def read_field_default(info: FieldInfo) -> object:
+    """Return the default value of a field, or NODEFAULT if the field is required."""
+    return info.default if info.default_factory is NODEFAULT else info.default_factory()
+
+
+def _list_widening_levels(hint: Any) -> set[int]:
+    """Return the levels that have widened a range or added a member to a union, without entering Struct types."""
+    narrower = _read_narrower_annotation(hint)
+    levels = {narrower.level} if narrower else set()
+    for part in get_args(hint):
+        levels |= {_read_since_level_annotation(part), *_list_widening_levels(part)}
+    return levels - {BASE_LEVEL}
+
+
+def _compute_level_of_field(versioned: _VersionedField, value: object) -> int:
+    level = max(versioned.level, minimum_feature_level(value))
+    for narrower in versioned.earlier_types:
+        if not _has_type(msgspec.to_builtins(value), narrower.earlier_type):
+            level = max(level, narrower.level)
+    return level
+
+
+def reset_later_fields(value: S, level: int) -> S:
+    """Return a value in which the fields that a feature level lacks have their defaults."""
+    return convert_struct_to_type(convert_to_feature_level(value, level), type(value))
 
 
 def _has_type(value: object, hint: Any) -> bool:
@@ -109,25 +161,12 @@ def _has_type(value: object, hint: Any) -> bool:
     return True
 
 
-def compute_level_of_set_fields(value: Struct) -> int:
-    """Return the highest feature level among a value's own fields that differ from their defaults."""
-    later_fields = _list_later_fields(type(value))
-    return max((level for name, default, level in later_fields if getattr(value, name) != default), default=BASE_LEVEL)
-
-
-@cache
-def _list_later_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
-    """Return the name, default and feature level of each field that was added after level 1."""
-    hints = get_type_hints(kind, include_extras=True)
-    levels = ((info, _read_since_level_annotation(hints[info.name])) for info in fields(kind))
-    return [(info.name, info.default, level) for info, level in levels if level > BASE_LEVEL]
-
-
 def find_field_above_feature_level(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
-    round_tripped = _convert_to_level_and_back(value, level)
-    for name in value.__struct_fields__:
-        if (field_value := getattr(value, name)) != getattr(round_tripped, name):
+    for versioned in _list_versioned_fields(type(value)):
+        name = versioned.name
+        field_value = getattr(value, name)
+        if field_value != versioned.default and _compute_level_of_field(versioned, field_value) > level:
             inner = find_field_above_feature_level(field_value, level) if isinstance(field_value, Struct) else ""
             return f"{name}.{inner}" if inner else name
     return ""

@@ -33,7 +33,8 @@ _BY_USER = RowOrigin(Creator.USER, Purpose.REQUEST)
 
 def admit_command(authorizer: Authorizer | None, caller: Caller, state: State | None, command: Command) -> Command:
     """Authorize a request's command, and return the form to propose. Raises Problem if the command is refused."""
-    needs_origins = required_feature_level(command) >= ORIGINS
+    supports_origins = state is not None and state.cluster.supports(ORIGINS)
+    has_origins = supports_origins or required_feature_level(command) >= ORIGINS
     if isinstance(command, AttributedCommand):
         # A follower has admitted the command already. The voter derives the creator again from the same token.
         if command.origin not in (_BY_ADMIN, _BY_USER):
@@ -41,7 +42,6 @@ def admit_command(authorizer: Authorizer | None, caller: Caller, state: State | 
         command = command.command
     if authorizer is not None:
         command = authorizer.authorize_command(caller, command)
-    has_origins = needs_origins or (state is not None and state.cluster.supports(ORIGINS))
     if not has_origins or not isinstance(unwrap_command(command), _CREATING_COMMANDS):
         return command
     return AttributedCommand(_BY_ADMIN if caller.scope is Scope.ADMIN else _BY_USER, command)

@@ -10,11 +10,11 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.searches import StartSearch
-from statemachine.commands.work import AddWork, AddWork2
+from statemachine.commands.work import AddWork2
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
+from statemachine.versioned_structs import S, find_field_above_feature_level, minimum_feature_level, reset_later_fields
 
 
 def get_feature_level_required_by_command(command: Command) -> int:
@@ -25,9 +25,10 @@ def get_feature_level_required_by_command(command: Command) -> int:
     return required_feature_level(command)
 
 
-def describe_feature_used_by_command(effect: Effect) -> str:
-    if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
-        return "running a work item on several nodes"
+def describe_feature_used_by_command(effect: Effect, required_level: int) -> str:
+    """Name the part of a command that requires the given level."""
+    if field := find_field_above_feature_level(effect, max(required_level - 1, effect.required_level)):
+        return f"the field {field}"
     if isinstance(effect, AddWork2) and effect.takes:
         first = effect.takes[0]
         return f"using the output of work item {first.work!r} as the input {first.name!r}"
@@ -51,6 +52,13 @@ async def read_feature_level(call: RequestContext, required_level: int) -> int:
     return await read_state(call, lambda state: state.cluster.feature_level, view)
 
 
+async def omit_unsupported_fields(call: RequestContext, reports: list[S]) -> list[S]:
+    """Return reports without the details that the cluster's level cannot store, instead of refusing them."""
+    required_level = minimum_feature_level(reports)
+    level = await read_feature_level(call, required_level)
+    return reports if required_level <= level else [reset_later_fields(report, level) for report in reports]
+
+
 async def find_feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:
     """Return an error message, by command index, for each command that requires a higher feature level."""
     state = call.services.replica.live_state()
@@ -62,6 +70,6 @@ async def find_feature_level_errors(call: RequestContext, commands: Iterable[Com
     errors = {}
     for index, required_level in enumerate(required_levels):
         if required_level > level:
-            feature = describe_feature_used_by_command(unwrap_command(commands[index]))
+            feature = describe_feature_used_by_command(unwrap_command(commands[index]), required_level)
             errors[index] = f"{feature} {format_feature_level_requirement(required_level, level)}"
     return errors

@@ -19,7 +19,7 @@ from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Machine, Rented
 from statemachine.state import State
-from statemachine.versioned_structs import convert_struct_to_type, convert_to_feature_level
+from statemachine.versioned_structs import reset_later_fields
 
 PREFIX = "machine/"
 #: Statuses of a machine that is expected to run a node. With any other status, no node is expected.
@@ -65,7 +65,7 @@ def drop_fields_above_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
     if machine.price_per_hour and level < PRICE_HISTORY:
         machine = replace(machine, cents=round_price_up_to_cents(machine.price_per_hour))
-    return convert_struct_to_type(convert_to_feature_level(machine, level), Machine)
+    return reset_later_fields(machine, level)
 
 
 def compute_import_changes(

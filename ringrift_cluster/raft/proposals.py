@@ -22,7 +22,6 @@ from ringrift_cluster.raft.messages import ForwardedResults, ForwardProposals, F
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.status import RaftCounters
 from statemachine.commands import (
-    COMMAND_TYPES,
     Command,
     ValidatedCommandBytes,
     command_wire_name,
@@ -33,10 +32,9 @@ from statemachine.commands import (
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import JoinPeer
-from statemachine.commands.work import AddWork
 from statemachine.entries import ENTRY_FORMAT, MAX_ENTRY_BYTES, Entry, encode_entry
 from statemachine.errors import Result
-from statemachine.feature_levels import BASE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Busy, CommittedProposal, Halted, NoLeader, OutcomeUnknown, ReplicaError, TooLarge
 
 Outcome = CommittedProposal | ReplicaError
@@ -426,20 +424,12 @@ _REFUSALS: dict[type[ReplicaError], str] = {
 }
 _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
-_BASE_LEVEL_TYPES = frozenset(kind for kind in COMMAND_TYPES if kind.required_level == BASE_LEVEL)
-#: Command types that skip validation. Only the Raft layer may append `ConfigureVoters`, and `JoinPeer` registers a node
-#: whose release must be checked. Wrapped commands are always validated.
-_UNCHECKED_TYPES = _BASE_LEVEL_TYPES - {ConfigureVoters, JoinPeer}
-
 
 def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
     """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
-        is_gang = isinstance(command, AddWork) and command.asks_for_gang
-        if type(command) in _UNCHECKED_TYPES and not is_gang:
-            continue
-        required_level = required_feature_level(command)
-        if required_level > level:
+        # At the newest level, every command that this release has decoded is allowed.
+        if level < SUPPORTED_FEATURE_LEVEL and (required_level := required_feature_level(command)) > level:
             # A node that runs an older release could not read the entry.
             name = command_wire_name(command)
             return (

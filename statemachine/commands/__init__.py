@@ -4,9 +4,8 @@ Commands are the wire format of the log. Each command is a frozen Struct that is
 declares its feature level and token scope (see `BaseCommand`), and its transition is decorated with `@handles`.
 
 - A kind is never removed and never changes its meaning. A new meaning needs a new, numbered kind (`work.add.2`).
-- A field with a default may be appended until the kind's feature level is released. After that, a new field (even in a
-  nested value) needs a new kind at a new level, because older releases cannot decode unknown fields.
-  The exception is `AddWork4`, whose fields declare their own levels.
+- A field that is added to a released kind, or to a value inside it, declares its level with `SinceLevel`. The command
+  requires that level only if the field is set, because older releases cannot decode unknown fields.
 - Values are integers and strings, so that no result depends on floating-point behaviour. The proposer determines any
   value that needs a clock or randomness.
 """
@@ -48,11 +47,9 @@ from statemachine.commands import (  # noqa: F401
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand, CommandStruct
 from statemachine.commands.origins import RowOrigin
-from statemachine.commands.searches import StartSearch
-from statemachine.commands.work import AddWork, AddWork4
-from statemachine.feature_levels import GANGS, ORIGINS
+from statemachine.feature_levels import ORIGINS
 from statemachine.types import Id, Natural, Short
-from statemachine.versioned_structs import compute_level_of_set_fields
+from statemachine.versioned_structs import minimum_feature_level
 
 T = TypeVar("T")
 
@@ -111,11 +108,7 @@ def unwrap_command(command: Command) -> Effect:
 def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
     effect = unwrap_command(command)
-    level = effect.required_level
-    if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
-        level = max(level, GANGS)
-    if isinstance(effect, AddWork4):
-        level = max(level, compute_level_of_set_fields(effect))
+    level = max(effect.required_level, minimum_feature_level(effect))
     return max(level, ORIGINS) if isinstance(command, AttributedCommand) else level
 
 

@@ -47,11 +47,6 @@ class StartSearch(BaseCommand, frozen=True, tag="search.start"):
     sigma_milli: Annotated[int, Meta(ge=1, le=1000)] = 250
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
 
-    @property
-    def asks_for_gang(self) -> bool:
-        """Whether the evaluation sets `needs.nodes`, which releases below feature level 4 cannot decode."""
-        return self.evaluation is not None and self.evaluation.asks_for_gang
-
 
 class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
     """Version 2 of StartSearch: parameter names may contain spaces, and the best candidate can be evaluated again."""

@@ -68,7 +68,7 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
 
     @property
     def asks_for_gang(self) -> bool:
-        """Whether the item sets `needs.nodes`, which releases below feature level 4 cannot decode."""
+        """Whether the item runs on several nodes."""
         return self.needs is not None and self.needs.nodes > 1
 
     @property
