@@ -31,6 +31,7 @@ from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import NOT_SENT
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, StreamInterrupted, decode_problem_document
+from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     MAX_BODY_BYTES,
@@ -269,7 +270,7 @@ async def _send_via_voter(
     http_request = http.build_request(
         "POST",
         url + FORWARD_PATH,
-        content=msgspec.json.encode(forward_body),
+        content=encode_request(forward_body),
         headers=headers,
         timeout=httpx.Timeout(RESPONSE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
     )
@@ -448,7 +449,7 @@ def is_other_node(call: RequestContext, node: str | None) -> bool:
 async def post_to_node(call: RequestContext, node: str | None, path: str, body: Struct) -> ForwardedResponse:
     """Forward a POST request to another node and return its response. Raises Problem on failure."""
     return to_streaming_response(
-        await forward_request(call, node or "", ForwardedRequest("POST", path, body=msgspec.json.encode(body)))
+        await forward_request(call, node or "", ForwardedRequest("POST", path, body=encode_request(body)))
     )
 
 

@@ -17,14 +17,15 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 import httpx
-import msgspec
 from msgspec import Struct
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.forward import CONNECT_TIMEOUT_S, get_voter_http_addresses
+from ringrift_cluster.api.older_clients import read_client_level
 from ringrift_cluster.api.writes import REQUEST_ID
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
 from ringrift_cluster.protocol.problems import ERROR_KINDS, ClientDisconnected, Problem, decode_problem_document
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import NoLeader
 
@@ -117,6 +118,7 @@ async def _send_to_voter(
         b"authorization": call.headers.get(b"authorization", b""),
         b"content-type": b"application/json",
         HOPS_HEADER: b"%d" % hops,
+        FEATURE_LEVEL_HEADER.encode(): b"%d" % read_client_level(call),
     }
     if REQUEST_ID in call.headers:
         headers[REQUEST_ID] = call.headers[REQUEST_ID]
@@ -125,14 +127,14 @@ async def _send_to_voter(
         response = await http.request(
             "GET" if is_read else call.scope["method"],
             httpx.URL(url + call.scope["path"], query=call.scope["query_string"] or None),
-            content=None if body is None else msgspec.json.encode(body),
+            content=None if body is None else encode_request(body),
             headers=headers,
             timeout=httpx.Timeout(READ_TIMEOUT_S if is_read else WRITE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
         )
         if response.is_success:
             index = response.headers.get("ringrift-index", "")
             call.index = int(index) if index.isdecimal() else None
-            return msgspec.json.decode(response.content, type=response_type)
+            return decode_response(response.content, response_type)
     except NOT_SENT as error:
         raise _build_not_relayed_error(call, voter, describe_error(error)) from None
     except (httpx.HTTPError, *UNDECODABLE) as error:

@@ -33,7 +33,7 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
 from starlette.types import Send
 
-from ringrift_cluster.api import compression
+from ringrift_cluster.api import compression, older_clients
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import STREAM, find_unsupported_dependencies, reserve_stream_slot
 from ringrift_cluster.api.errors import Header, build_cluster_response_headers
@@ -219,6 +219,7 @@ class ApiRoute(APIRoute):
             )
         if self.scope is not None:
             call.authorize(self.scope)
+        client_level = older_clients.read_client_level(call)
         arguments: dict[str, Any] = {**scope["path_params"]}
         if self.query is not None:
             arguments["query"] = decode_query_string(scope["query_string"], self.query)
@@ -237,7 +238,7 @@ class ApiRoute(APIRoute):
             if isinstance(result, Response):
                 await result(scope, call.receive, send)
                 return
-        body = _encode(result)
+        body = older_clients.encode_response(result, client_level)
         status = call.status or self.status_code or 200
         if len(body) >= compression.MIN_BYTES:
             response = await compression.build_compressible_response(call, body, "application/json", status)

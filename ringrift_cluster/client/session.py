@@ -25,8 +25,10 @@ from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, View
 from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
 from ringrift_cluster.protocol.voters import Leader
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 
 T = TypeVar("T")
 
@@ -171,12 +173,12 @@ class Session:
             wait_s = max(wait_s, _CATCH_UP_S)
             query_params |= {"index": str(self.written), "wait": str(wait_s)}
         response = yield from self.send_request("GET", path, params=query_params, timeout_s=wait_s)
-        return _decode_response(response, kind)
+        return _decode_reply(response, kind)
 
     def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
         """Send a read request that the leader serves. Other nodes relay it, unless they run an earlier release."""
         yield from self._find_leader()
-        return _decode_response((yield from self.send_request("GET", path, at_leader=True)), kind)
+        return _decode_reply((yield from self.send_request("GET", path, at_leader=True)), kind)
 
     def send_command(self, path: str, body: object) -> Flow[Outcome]:
         """Send a write whose response contains only an Outcome."""
@@ -188,11 +190,11 @@ class Session:
         """Send a write to the leader, if known. Retries reuse the request ID, so the write is applied at most once."""
         yield from self._find_leader()
         headers = {"content-type": "application/json", "request-id": request_id or self.new_id()}
-        encoded = msgspec.json.encode(body)
+        encoded = encode_request(body)
         response = yield from self.send_request(method, path, body=encoded, headers=headers, write=True, retry=retry)
         index = response.headers.get("ringrift-index", "")
         self.written = max(self.written, int(index) if index.isdecimal() else 0)
-        return _decode_response(response, kind)
+        return _decode_reply(response, kind)
 
     def send_request(
         self,
@@ -333,7 +335,7 @@ class Session:
             )
             self._has_contact |= isinstance(response, HttpReply)
             if isinstance(response, HttpReply) and response.status == 200:
-                leader = _decode_response(response, Leader)
+                leader = _decode_reply(response, Leader)
                 self.leader_url = (
                     self._addresses[0] if leader.is_leader else self._validate_leader_address(leader.address)
                 )
@@ -385,7 +387,7 @@ class Session:
 
     def _build_request_headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
         token = {"authorization": f"Bearer {self._token}"} if self._token else {}
-        return {**token, **(extra_headers or {})}
+        return {**token, FEATURE_LEVEL_HEADER: str(SUPPORTED_FEATURE_LEVEL), **(extra_headers or {})}
 
 
 def parse_base_url(address: str) -> str:
@@ -467,9 +469,9 @@ def _parse_leader_address_from_error(body: bytes) -> str | None:
     return leader.address if leader else None
 
 
-def _decode_response(response: HttpReply, kind: type[T]) -> T:
+def _decode_reply(response: HttpReply, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(response.body, type=kind)
+        return decode_response(response.body, kind)
     except UNDECODABLE as error:
         raise build_client_error(
             ProblemDocument(

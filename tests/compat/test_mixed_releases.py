@@ -11,9 +11,12 @@ import httpx
 import msgspec
 import pytest
 
+from ringrift_cluster.client import Client
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
+from statemachine.settings import Controller
 from tests.support.next_release import LEVEL, Salute
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
@@ -109,6 +112,11 @@ def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed
     greeted = salute(mixed.nodes["f1"])
     assert greeted.is_success, greeted.text
     assert noted(mixed.nodes["f1"], "new").is_success
-    assert mixed.nodes["v1"].get("/settings/controller/placement")["value"]["note"] == "new"
+    with Client(mixed.nodes["v1"].url) as client:
+        visible = msgspec.json.decode(client.setting("controller/placement").value, type=Controller)
+        client.change_setting("controller/placement", msgspec.structs.replace(visible, enabled=False))
+    url = f"{mixed.nodes['v1'].url}/settings/controller/placement?consistency=linearizable"
+    stored = httpx.get(url, headers={FEATURE_LEVEL_HEADER: str(LEVEL)}).json()["value"]
+    assert (stored["enabled"], stored["note"]) == (False, "new")
     goes_on()
     assert {node.get("/status")["feature_level"] for node in mixed.list_running_nodes()} == {LEVEL}

@@ -18,8 +18,8 @@ from ringrift_cluster.api.admission.config_parameters import (
 from ringrift_cluster.api.admission.config_sizes import format_automatic_sizes
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.model_rows import build_head_view
+from ringrift_cluster.api.older_clients import hide_later_overrides, read_client_level
 from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
@@ -64,7 +64,7 @@ async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
     """
 
     def read_view(state: State, key: str) -> ConfigView | None:
-        return _build_config_view(state, key, call.services.extensions) if state.config(key) else None
+        return _build_config_view(state, key, call) if state.config(key) else None
 
     views = await read_state_per_key(call, lambda state: [*state.configs()], read_view, query)
     return ConfigList([view for view in views if view is not None])
@@ -73,15 +73,14 @@ async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
 @router.get("/configs/{name:any}", dependencies=[READ])
 async def get_config(call: CurrentCall, name: str, query: Query[View]) -> ConfigView:
     """Get a config with its pause, its limits and the values that can be set."""
-    extensions = call.services.extensions
-    view = await read_state(call, lambda state: _build_view_with_parameters(state, name, extensions), query)
+    view = await read_state(call, lambda state: _build_view_with_parameters(state, name, call), query)
     # The first description reads source files, which must not happen while the state is being read.
     parameters = [replace(entry, field_meaning=describe_config_field(entry.path)) for entry in view.parameters]
     return replace(view, parameters=parameters)
 
 
-def _build_view_with_parameters(state: State, name: str, extensions: ExtensionParts) -> ConfigView:
-    view = _build_config_view(state, name, extensions)
+def _build_view_with_parameters(state: State, name: str, call: RequestContext) -> ConfigView:
+    view = _build_config_view(state, name, call)
     config = state.configs()[name]
     parameters = ConfigParameters(state, replace(state.stored_configs[name], enabled=view.enabled))
     champion = queries.champion_digest(state, name)
@@ -125,7 +124,7 @@ def _list_overridden_paths(
     return overridden_paths
 
 
-def _build_config_view(state: State, key: str, extensions: ExtensionParts) -> ConfigView:
+def _build_config_view(state: State, key: str, call: RequestContext) -> ConfigView:
     """Return a config without its parameters. Raises Problem if it does not exist."""
     config = state.config(key)
     if config is None:
@@ -140,6 +139,8 @@ def _build_config_view(state: State, key: str, extensions: ExtensionParts) -> Co
     if control.paused or key in state.index.growth_parents:
         stored_config = config_changes.decode_config(root, setting.value)
     own_jobs = (job for job in jobs if key in (job.config, state.index.root_config(job.config)))
+    if overrides := config_changes.list_overrides(state, key):
+        overrides = hide_later_overrides(overrides, setting.value, read_client_level(call))
     return ConfigView(
         config=key,
         parent=root if root != key else "",
@@ -153,10 +154,10 @@ def _build_config_view(state: State, key: str, extensions: ExtensionParts) -> Co
         limits=config_limits.list_limits(state, root),
         currency=state.billing.currency,
         running_jobs=sum(is_pipeline_item(state.work[job.work]) for job in own_jobs),
-        overrides=config_changes.list_overrides(state, key),
+        overrides=overrides,
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,
-        warnings=extensions.check_config(config),
+        warnings=call.services.extensions.check_config(config),
         network=build_network_view(state, key),
         head=build_head_view(state, key),
     )
@@ -165,7 +166,7 @@ def _build_config_view(state: State, key: str, extensions: ExtensionParts) -> Co
 async def _build_response(
     call: RequestContext, key: str, values: list[ChangedValue], warnings: list[str], *, changed: bool
 ) -> ConfigChanged:
-    view = await read_state(call, partial(_build_config_view, key=key, extensions=call.services.extensions), _LATEST)
+    view = await read_state(call, partial(_build_config_view, key=key, call=call), _LATEST)
     return ConfigChanged(config=view, changed=changed, values=values, warnings=warnings)
 
 
@@ -257,7 +258,7 @@ async def resume_config(call: CurrentCall, body: Body[ConfigResumption]) -> Conf
         if state.cluster.paused:
             warnings.append("no job starts while the whole cluster is paused; run `ringrift-node resume`")
         values = config_limits.describe_limit_changes(state, key, limits, is_resuming=True)
-        view = _build_config_view(state, key, call.services.extensions)
+        view = _build_config_view(state, key, call)
         return view, values, warnings, state.cluster.supports(CONFIG_CONTROLS)
 
     view, values, warnings, has_controls = await read_state(call, prepare, _LATEST)

@@ -9,6 +9,7 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.older_clients import restore_hidden_fields
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_commands
@@ -59,15 +60,11 @@ async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]
 
     Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
     """
-    return await commit_commands(
-        call,
-        [
-            ChangeSetting(
-                name=f"{inventory.PREFIX}{machine_change.name}",
-                value=settings_codec.encode(machine_change.machine) if machine_change.machine is not None else "",
-                expected_version=machine_change.expected_version,
-                by=body.by,
-            )
-            for machine_change in body.changes
-        ],
-    )
+    commands = []
+    for change in body.changes:
+        name = f"{inventory.PREFIX}{change.name}"
+        value = ""
+        if change.machine is not None:
+            value = await restore_hidden_fields(call, name, settings_codec.encode(change.machine))
+        commands.append(ChangeSetting(name, value, change.expected_version, body.by))
+    return await commit_commands(call, commands)

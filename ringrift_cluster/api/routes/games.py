@@ -33,6 +33,7 @@ from ringrift_cluster.api.routes.artifacts import validate_digest
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.schema.artifacts import RECORDS
@@ -183,7 +184,7 @@ async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Re
     model, nodes = await read_state(call, find_model_and_nodes)
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
         return await _compute_move_on_this_node(call, model, body)
-    request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
+    request = ForwardedRequest("POST", "/games/play", body=encode_request(replace(body, model=model.digest)))
     problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node nodes` to see why")
     for node in nodes:
         try:

@@ -12,6 +12,7 @@ from msgspec import Raw
 from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
+from ringrift_cluster.api import older_clients
 from ringrift_cluster.api.admission import setting_names, versions
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
@@ -27,6 +28,7 @@ from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting, decode_untyped_json
 from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
+from ringrift_cluster.protocol.wire import drop_unknown_fields
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
@@ -45,12 +47,11 @@ router = APIRouter(tags=["settings"], route_class=ApiRoute)
 def build_setting_view(setting: Setting, level: int) -> SettingView:
     """Return the API view of a setting, with defaults filled in for omitted fields.
 
-    Only fields that exist at feature level `level` are included, so that any node accepts the value if it is written
-    back.
+    Only fields that exist at feature level `level` are included, so that the client can decode the value, and any
+    node accepts the value if it is written back.
     """
-    value = settings_codec.encode_all_fields(
-        convert_to_feature_level(settings_codec.decode_setting_json(setting.name, setting.value), level)
-    ).encode()
+    decoded = settings_codec.decode_setting_json(setting.name, setting.value)
+    value = drop_unknown_fields(settings_codec.encode_all_fields(decoded), type(decoded), level)
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
@@ -72,7 +73,9 @@ async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
     def read_settings_and_level(state: State) -> tuple[list[Setting], int]:
         return [setting for _, setting in sorted(state.settings.items())], state.cluster.feature_level
 
-    stored_settings, level = await read_state(call, read_settings_and_level, query)
+    stored_settings, cluster_level = await read_state(call, read_settings_and_level, query)
+    values = (settings_codec.decode_setting_json(setting.name, setting.value) for setting in stored_settings)
+    level = min(cluster_level, older_clients.choose_level_of_setting_list(call, values))
     stored_names = {setting.name for setting in stored_settings}
     defaults = [
         default
@@ -86,21 +89,22 @@ async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
 async def get_setting(call: CurrentCall, name: str, query: Query[View]) -> SettingView:
     """Get a cluster setting."""
     controllers = call.services.extensions.all_policies
-    return await read_state(call, lambda state: _require_setting_view(state, name, controllers), query)
+    client_level = older_clients.read_client_level(call)
+    return await read_state(call, lambda state: _require_setting_view(state, name, controllers, client_level), query)
 
 
-def _require_setting_view(state: State, name: str, controllers: Collection[str]) -> SettingView:
+def _require_setting_view(state: State, name: str, controllers: Collection[str], client_level: int) -> SettingView:
     setting, level = state.settings.get(name), state.cluster.feature_level
-    view = build_setting_view(setting, level) if setting else build_default_setting_view(name, level, controllers)
+    # A client that asks for a setting by name knows at least the level of the setting's group.
+    group_level = settings_codec.GROUP_LEVELS.get(name.partition("/")[0], BASE_LEVEL)
+    view_level = min(level, max(client_level, group_level))
+    if setting is not None:
+        return build_setting_view(setting, view_level)
+    view = build_default_setting_view(name, view_level, controllers)
     if view is None:
         group = name.partition("/")[0]
-        if (
-            group in settings_codec.GROUPS
-            and (required_level := settings_codec.GROUP_LEVELS.get(group, BASE_LEVEL)) > level
-        ):
-            raise Problem(
-                Code.NOT_FOUND, f"the setting {name} {format_feature_level_requirement(required_level, level)}"
-            )
+        if group_level > level:
+            raise Problem(Code.NOT_FOUND, f"the setting {name} {format_feature_level_requirement(group_level, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
             raise Problem(
@@ -132,7 +136,8 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
-        decoded = decode_setting(name, _normalize_machine_price_in_json(name, bytes(body.value).decode()))
+        text = await older_clients.restore_hidden_fields(call, name, bytes(body.value).decode())
+        decoded = decode_setting(name, _normalize_machine_price_in_json(name, text))
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
     if reason := await read_state(

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import msgspec
-
 from ringrift_cluster.client.operations.operation import PAUSE_S, JsonLinesDecoder
 from ringrift_cluster.client.session import EmitValueStep, Next, Session, StreamFlow, Wait
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventQuery
@@ -28,7 +26,7 @@ def stream_events(session: Session, query: EventQuery, *, sentences: bool = Fals
     while True:
         given_params = {name: value for name, value in {**params, "since": str(seq)}.items() if value}
         yield from session.open("/events", given_params, headers=headers)
-        lines = JsonLinesDecoder(msgspec.json.Decoder(Event), "an event")
+        lines = JsonLinesDecoder(Event, "an event")
         while isinstance(chunk := (yield Next()), bytes):
             for event in lines.decode_chunk(chunk):
                 seq = event.seq

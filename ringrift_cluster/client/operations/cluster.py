@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import msgspec
 from msgspec import Raw, Struct
 
 from ringrift_cluster.client.errors import Unreachable
@@ -28,6 +27,7 @@ from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.status import Status
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
+from ringrift_cluster.protocol.wire import encode_request
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.cluster import Event
 
@@ -108,7 +108,7 @@ class ClusterOperations(OperationGroup):
         """Set a cluster setting. With `expected_version`, the write succeeds only if the setting still has that
         version.
         """
-        encoded = value if isinstance(value, Raw) else Raw(msgspec.json.encode(value))
+        encoded = value if isinstance(value, Raw) else Raw(encode_request(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
         return self.session.send_write(build_resource_path("settings", name), SettingChanged, body, method="PUT")
 

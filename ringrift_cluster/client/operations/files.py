@@ -30,6 +30,7 @@ from ringrift_cluster.protocol.artifacts import (
 from ringrift_cluster.protocol.base import Cursor, Outcome
 from ringrift_cluster.protocol.games import GameQuery, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import ProblemDocument
+from ringrift_cluster.protocol.wire import decode_response, encode_request
 
 #: Chunk size for uploads and downloads.
 PIECE_BYTES = 4 * 1024 * 1024
@@ -118,10 +119,10 @@ class FileOperations(OperationGroup):
         The last of the response's `positions` lists the legal `moves` by name. To continue, append one of them to the
         response's `moves` and pass that list to the next call.
         """
-        body = msgspec.json.encode(Playing(model=model, config=config, moves=tuple(moves), player=player))
+        body = encode_request(Playing(model=model, config=config, moves=tuple(moves), player=player))
         headers = {"content-type": "application/json"}
         response = yield from self.session.send_request("POST", "/games/play", body=body, headers=headers)
-        return msgspec.json.decode(response.body, type=Played)
+        return decode_response(response.body, Played)
 
     def _upload_chunks(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
         import hashlib  # Imported lazily because it loads OpenSSL, which most commands do not need.
@@ -149,7 +150,7 @@ class FileOperations(OperationGroup):
                 )
                 if response.status == 201:  # The upload is complete, or the artifact already existed.
                     break
-        return msgspec.json.decode(response.body, type=Stored)
+        return decode_response(response.body, Stored)
 
     @operation
     def download(self, digest: str, path: Path) -> Flow[int]:
@@ -165,7 +166,7 @@ class FileOperations(OperationGroup):
         """
         import hashlib  # Imported lazily because it loads OpenSSL.
 
-        body = msgspec.json.encode(ArtifactBatch(tuple(digests)))
+        body = encode_request(ArtifactBatch(tuple(digests)))
         headers = {"content-type": "application/json"}
         response = yield from self.session.send_request("POST", "/artifacts/batch", body=body, headers=headers)
         contents = msgspec.msgpack.decode(response.body, type=dict[str, bytes])

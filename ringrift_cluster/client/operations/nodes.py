@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
 from msgspec import Struct
 
 from ringrift_cluster.client.operations.filters import filter_operation
@@ -30,6 +29,7 @@ from ringrift_cluster.protocol.peers import (
 )
 from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import VoterChange, VoterList, VotersChanged
+from ringrift_cluster.protocol.wire import decode_response, encode_request
 
 #: Additional timeout for requests that may be relayed to the target node through other nodes.
 RELAYED_S = 20.0
@@ -51,11 +51,11 @@ class NodeOperations(OperationGroup):
     @operation
     def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
         """Run diagnostics on a node or SSH host (default: the contacted node). A failed check does not raise."""
-        body, headers = msgspec.json.encode(DoctorRequest(node_id)), {"content-type": "application/json"}
+        body, headers = encode_request(DoctorRequest(node_id)), {"content-type": "application/json"}
         response = yield from self.session.send_request(
             "POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S
         )
-        return msgspec.json.decode(response.body, type=DoctorReport)
+        return decode_response(response.body, DoctorReport)
 
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:
@@ -151,8 +151,8 @@ class NodeOperations(OperationGroup):
 
 
 def _send_shutdown_without_retry(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
-    encoded, headers = msgspec.json.encode(body), {"content-type": "application/json"}
+    encoded, headers = encode_request(body), {"content-type": "application/json"}
     response = yield from session.send_request(
         "POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S
     )
-    return msgspec.json.decode(response.body, type=ShuttingDown)
+    return decode_response(response.body, ShuttingDown)

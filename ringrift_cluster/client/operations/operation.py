@@ -15,6 +15,7 @@ from msgspec import Struct
 from ringrift_cluster.client.errors import Invalid
 from ringrift_cluster.client.session import Flow, Session, StreamFlow
 from ringrift_cluster.protocol.problems import ProblemDocument
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.errors import UNDECODABLE
 
 P = ParamSpec("P")
@@ -111,8 +112,8 @@ class OperationGroup:
 class JsonLinesDecoder(Generic[T]):
     """An incremental decoder for a stream of JSON lines."""
 
-    def __init__(self, decoder: msgspec.json.Decoder[T], what: str) -> None:
-        self._decoder = decoder
+    def __init__(self, kind: type[T], what: str) -> None:
+        self._kind = kind
         self._description = what
         self._partial_line = b""
 
@@ -125,7 +126,7 @@ class JsonLinesDecoder(Generic[T]):
             )
         for line in filter(None, lines):
             try:
-                yield self._decoder.decode(line)
+                yield decode_response(line, self._kind)
             except UNDECODABLE as error:
                 raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._description}: {error}")) from error
 

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from typing import TypeVar
 from urllib.parse import urlencode
 
-import msgspec
-
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcomes
@@ -19,6 +17,7 @@ from ringrift_cluster.protocol.orphans import (
     OrphanRegistration,
     PurgedOrphans,
 )
+from ringrift_cluster.protocol.wire import decode_response, encode_request
 from statemachine.commands.orphans import RegisterOrphan
 
 T = TypeVar("T")
@@ -51,10 +50,10 @@ class OrphanOperations(OperationGroup):
         )
 
     def _relay_request_to_node(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
-        body = msgspec.json.encode({"node_id": node_id, "path": path, **request})
+        body = encode_request({"node_id": node_id, "path": path, **request})
         headers = {"content-type": "application/json"}
         # The relay already retries for a few seconds. Retrying here would only delay reporting that a node is down.
         response = yield from self.session.send_request(
             "POST", "/relay/forward", body=body, headers=headers, retry=False, timeout_s=30.0
         )
-        return msgspec.json.decode(response.body, type=kind)
+        return decode_response(response.body, kind)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
 from executors.text.log_gaps import LogPosition
 from ringrift_cluster.client.errors import OutcomeUnknown
 from ringrift_cluster.client.operations.filters import filter_operation
@@ -26,6 +24,7 @@ from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.reruns import RerunSpec
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, Schedule
 from ringrift_cluster.protocol.trials import Ended, NotTried, Seen, Try
+from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
@@ -224,8 +223,8 @@ class WorkOperations(OperationGroup):
     @stream_operation
     def try_template(self, wanted: Try) -> StreamFlow[Seen]:
         """Start a trial run of a job template and stream the node's reports. An interrupted run is not retried."""
-        yield from self.session.open("/workload/try", {}, body=msgspec.json.encode(wanted))
-        lines = JsonLinesDecoder(msgspec.json.Decoder(Seen), "a line of the trial run's output")
+        yield from self.session.open("/workload/try", {}, body=encode_request(wanted))
+        lines = JsonLinesDecoder(Seen, "a line of the trial run's output")
         while isinstance(chunk := (yield Next()), bytes):
             for report in lines.decode_chunk(chunk):
                 yield EmitValueStep(report)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ringrift_cluster.protocol.problems import ERROR_KINDS
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.docs.reference.markdown import Row, code, docstring, escape, paragraph, table
 from tests.docs.reference.sample_node import read_openapi_document
 from tests.docs.reference.schemas import Schema, field_description, literal, type_name
@@ -95,6 +96,10 @@ def page() -> Iterator[str]:
         "The `Ringrift-Index` header of a response is its Raft log index. If an ID equals the name of an endpoint, "
         "prefix the ID with a tilde, as in `/work/~pending`. Large JSON responses are compressed if the request "
         "accepts gzip."
+    )
+    yield paragraph(
+        f"Send the header `Ringrift-Feature-Level: {SUPPORTED_FEATURE_LEVEL}` to get all fields of settings and job "
+        "templates. Without the header, a response [omits their newer fields](compatibility.md#newer-fields)."
     )
     yield "## Types"
     yield paragraph(

@@ -1,0 +1,139 @@
+"""Hides the fields that a client's release would refuse, and keeps those fields when the client writes a setting."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import Any, get_args, get_type_hints
+
+import msgspec
+from msgspec import UNSET, Struct
+
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.protocol.base import View, to_plain_data
+from ringrift_cluster.protocol.decoding import decode_untyped_json
+from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.setting_fields import find_parent_object
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, drop_unknown_fields
+from statemachine.errors import Code
+from statemachine.feature_levels import BASE_LEVEL, INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL, VERSIONED_CLIENTS
+from statemachine.replica import Consistency
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
+from statemachine.versioned_structs import (
+    minimum_feature_level,
+    read_field_default,
+    reset_later_fields,
+    struct_type_at_level,
+)
+
+_HEADER = FEATURE_LEVEL_HEADER.encode()
+
+
+def read_client_level(call: RequestContext) -> int:
+    """Return the newest feature level that both the client and this node know. Raises Problem."""
+    text = call.headers.get(_HEADER)
+    if text is None:
+        return VERSIONED_CLIENTS - 1
+    if not text.isdigit() or len(text) > 9 or int(text) < BASE_LEVEL:
+        raise Problem(
+            Code.INVALID,
+            f"invalid Ringrift-Feature-Level header {call.header(_HEADER)[:20]!r}: expected a positive integer; "
+            f"send {SUPPORTED_FEATURE_LEVEL} to get all fields of this release",
+        )
+    return min(int(text), SUPPORTED_FEATURE_LEVEL)
+
+
+def choose_level_of_setting_list(call: RequestContext, values: Iterable[Struct]) -> int:
+    """Return the level whose fields the list of all settings has for this client.
+
+    The command line of 0.5.0 decodes every config of the list, and refuses the fields of level 6. Its requests equal
+    those of 0.6.0, which fills in omitted defaults. Only these clients send neither a level nor a user agent.
+    """
+    is_unversioned_command_line = _HEADER not in call.headers and b"user-agent" not in call.headers
+    level = read_client_level(call)
+    if is_unversioned_command_line:
+        visible_values = [reset_later_fields(value, level) for value in values]
+        if minimum_feature_level(visible_values) < INDEPENDENT_STAGES:
+            return INDEPENDENT_STAGES - 1
+    return level
+
+
+def encode_response(result: object, level: int) -> bytes:
+    """Encode a response as JSON, without the fields that a client of this level would refuse."""
+    body = msgspec.json.encode(result)
+    if level < SUPPORTED_FEATURE_LEVEL and _has_refused_fields(result.__class__, level):
+        return drop_unknown_fields(body, type(result), level)
+    return body
+
+
+@cache
+def _has_refused_fields(hint: Any, level: int) -> bool:
+    if not isinstance(hint, msgspec.StructMeta):
+        return any(_has_refused_fields(part, level) for part in get_args(hint))
+    kind: Any = hint
+    if kind.__struct_config__.forbid_unknown_fields:
+        return struct_type_at_level(kind, level) is not kind
+    return any(_has_refused_fields(part, level) for part in get_type_hints(kind).values())
+
+
+def hide_later_overrides(overrides: Mapping[str, str], config_json: str, level: int) -> dict[str, str]:
+    """Return a config's overrides without later fields, which a client could not apply to its project's config."""
+    text = settings_codec.encode_all_fields(msgspec.json.decode(config_json, type=GameConfig))
+    all_data = msgspec.json.decode(text)
+    visible_data = msgspec.json.decode(drop_unknown_fields(text, GameConfig, level))
+    visible_overrides = {}
+    for path, override in overrides.items():
+        name = path.rpartition(".")[2]
+        stored_value = (find_parent_object(all_data, path) or {}).get(name, UNSET)
+        visible_value = (find_parent_object(visible_data, path) or {}).get(name, UNSET)
+        if visible_value == stored_value:
+            visible_overrides[path] = override
+        elif visible_value is not UNSET:
+            visible_overrides[path] = msgspec.json.encode(visible_value, order="sorted").decode()
+    return visible_overrides
+
+
+async def restore_hidden_fields(call: RequestContext, name: str, text: str) -> str:
+    """Return the new JSON value of a setting with the stored fields that the client could not see."""
+    level = read_client_level(call)
+    if not _has_refused_fields(settings_codec.GROUPS.get(name.partition("/")[0]), level):
+        return text
+    # A stale replica would restore the fields of an older version.
+    view = View(consistency=Consistency.LINEARIZABLE)
+    setting = await read_state(call, lambda state: state.settings.get(name), view)
+    data = decode_untyped_json(text.encode())
+    if setting is None or data is None:
+        return text
+    _copy_later_fields(settings_codec.decode_setting_json(name, setting.value), data, level)
+    return msgspec.json.encode(data).decode()
+
+
+def _copy_later_fields(stored: object, data: object, level: int) -> None:
+    """Add the stored fields above a level to a request's plain data, unless the request sets them itself."""
+    if isinstance(stored, Struct) and isinstance(data, dict):
+        known_names = struct_type_at_level(type(stored), level).__struct_fields__
+        for info in msgspec.structs.fields(stored):
+            value = getattr(stored, info.name)
+            if info.name in known_names:
+                _copy_later_fields(value, data.get(info.encode_name), level)
+            elif value != read_field_default(info):
+                data.setdefault(info.encode_name, to_plain_data(value))
+    elif isinstance(stored, dict) and isinstance(data, dict):
+        for key, value in stored.items():
+            _copy_later_fields(value, data.get(str(key)), level)
+    elif isinstance(stored, tuple) and isinstance(data, list):
+        unmatched = [element for element in data if isinstance(element, dict)]
+        for value in stored:
+            _copy_later_fields(value, _pop_matching_element(value, unmatched), level)
+
+
+def _pop_matching_element(stored: object, elements: list[dict[str, Any]]) -> dict[str, Any] | None:
+    """Find a stored element in a list that may be reordered. Its first field identifies it, such as a step's name."""
+    if isinstance(stored, Struct):
+        name = stored.__struct_fields__[0]
+        for position, element in enumerate(elements):
+            if element.get(name) == getattr(stored, name):
+                return elements.pop(position)
+    return None
