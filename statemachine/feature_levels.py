@@ -316,3 +316,5 @@ GAME_STATISTICS = 6
 VERSIONED_CLIENTS = 7
 #: A template chooses whether its program's stdout and stderr are pipes or regular files.
 STDIO_FILES = 7
+#: Of a batch of commands that ask for the next free slot, only the first gets that precedence.
+COMMAND_BATCHES = 7
