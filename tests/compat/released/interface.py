@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, get_args, get_type_hints
+from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import httpx
 from msgspec import Struct
@@ -43,6 +43,7 @@ from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.old_names import MOVED
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
+from statemachine.versioned_structs import struct_type_at_level
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate_cluster
 from tests.ringrift_cluster.raft.loopback import Loopback
 from tests.support.extensions import EXTENSION_PARTS
@@ -154,6 +155,29 @@ def own(hint: Any) -> Iterator[type]:
             yield from own(held)
     for part in get_args(hint):
         yield from own(part)
+
+
+def list_closed_sets(level: int) -> dict[str, list[str]]:
+    """Return the only names that a client accepts in responses: values of enums, and fields of strict types."""
+    closed_sets = {}
+    for kind in sorted(types(taken=False), key=repr):
+        if not issubclass(kind, Struct):
+            continue
+        kind_at_level = struct_type_at_level(kind, level)
+        if kind.__struct_config__.forbid_unknown_fields:
+            closed_sets[kind.__name__] = sorted(kind_at_level.__struct_fields__)
+        for name, hint in get_type_hints(kind).items():
+            if values := list_enum_values(hint):
+                closed_sets[f"{kind.__name__}.{name}"] = sorted(values)
+    return closed_sets
+
+
+def list_enum_values(hint: Any) -> list[str]:
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return [str(member.value) for member in hint]
+    if get_origin(hint) is Literal:
+        return [str(value) for value in get_args(hint)]
+    return [value for part in get_args(hint) for value in list_enum_values(part)]
 
 
 def variables() -> list[str]:

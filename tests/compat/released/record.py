@@ -2,6 +2,7 @@
 
 COMMIT/interface.json   what it offers to programs
 COMMIT/types.json       the types of the Python client, by module
+COMMIT/closed.json      the names that the client accepts in responses, where it refuses any other name
 COMMIT/workloads.json   the public names that each module of the built-in workloads defines
 COMMIT/data.tar.xz      data directories of a voter `v1` and a follower `f1`, and a backup
 COMMIT/rows.json        the rows that they hold
@@ -28,11 +29,12 @@ import executors.workloads
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.tokens import CreateToken
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Scope
-from tests.compat.released.interface import metrics, offered, types
+from tests.compat.released.interface import list_closed_sets, metrics, offered, types
 from tests.ringrift_cluster.api.conftest import populate_cluster
 from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
@@ -78,6 +80,11 @@ def record_workloads(into: Path) -> None:
     (into / "workloads.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
+def record_closed_sets(into: Path) -> None:
+    recording = {"level": SUPPORTED_FEATURE_LEVEL, "sets": list_closed_sets(SUPPORTED_FEATURE_LEVEL)}
+    (into / "closed.json").write_text(json.dumps(recording, indent=1, sort_keys=True) + "\n")
+
+
 def record(into: Path) -> None:
     into.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
@@ -110,6 +117,7 @@ def record(into: Path) -> None:
     (into / "types.json").write_text(json.dumps(used, indent=1) + "\n")
     (into / "interface.json").write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
     record_workloads(into)
+    record_closed_sets(into)
 
 
 if __name__ == "__main__":

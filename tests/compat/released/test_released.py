@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.compat.released.interface import lost, metrics, offered
+from tests.compat.released.interface import list_closed_sets, lost, metrics, offered
 from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
@@ -86,6 +86,14 @@ def test_a_backup_of_a_release_becomes_a_cluster(data):
     )
     assert result.returncode == 0, result.stderr
     assert rows(data / "anew")["work"]["real"]["status"] == "completed"
+
+
+@pytest.mark.parametrize("path", sorted(Path(__file__).parent.glob("*/closed.json")), ids=lambda path: path.parent.name)
+def test_no_response_has_a_name_that_a_released_client_refuses(path):
+    """Put a new value of an enum into a new field, and give a new field of a strict type a `SinceLevel`."""
+    recording = json.loads(path.read_text())
+    current_sets = list_closed_sets(recording["level"])
+    assert {name: current_sets.get(name) for name in recording["sets"]} == recording["sets"]
 
 
 def test_the_comparisons_notice_what_is_gone():
