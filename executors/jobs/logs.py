@@ -31,7 +31,7 @@ TAIL_LIMIT_NOTE = "[ringrift: earlier output is omitted because of its long line
 #: Maximum number of bytes to read from a log when extracting the last lines of a failed job.
 MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
-#: Number of bytes to resend if a shim of release 0.5.0 or earlier has truncated a log between two requests.
+#: Number of bytes to resend if a log has been truncated between two requests.
 REPEAT_BYTES = 64 * 1024
 #: The unit of `st_blocks`, regardless of the file system's block size.
 STAT_BLOCK_BYTES = 512
@@ -170,7 +170,7 @@ class LogFollower:
     def read_new_chunks(self) -> Generator[bytes, None, None]:
         with StoredLog(str(self._folder), self._stream) as log:
             if log.end < self._offset:
-                self._offset = 0  # A shim of release 0.5.0 or earlier has truncated the log.
+                self._offset = 0  # A log that the program writes directly can be truncated.
             if log.start < 0 < log.end and self._offset == 0:
                 yield ROTATED_PART_MARKER
             yield from _read_chunks(log, self._offset)

@@ -34,7 +34,7 @@ def read_output_since(
         end = log.end - omitted_bytes
         position = log.start if offset is None else offset
         if position > log.end:
-            position = 0  # A shim of release 0.5.0 or earlier has truncated the log.
+            position = 0  # A log that the program writes directly can be truncated.
         unfinished_line = b""
         while position < end:
             start, data = log.read(position, BLOCK_BYTES)

@@ -402,6 +402,7 @@ def render_job_command(
         result=result,
         log_keywords=tuple(output_patterns.list_template_keywords(template)),
         stop_target=template.stop_target,
+        stdio=template.stdio,
         short_tmpdir=short_tmpdir,
         cache=str(paths.cache or ""),
         is_cache_required=is_cache_required,

@@ -1,6 +1,7 @@
-"""Copies a job's stdout and stderr from pipes to its logs. The shim imports this module, so its rules apply here too.
+"""Connects a job's stdout and stderr to its logs. The shim imports this module, so its rules apply here too.
 
-A program can reopen a pipe, as in `echo done > /dev/stdout`, but cannot truncate it or write over earlier output.
+A stream is usually a pipe, which the shim copies to the log. A program can reopen a pipe, as in
+`echo done > /dev/stdout`, but cannot truncate it. `stdio_choice` decides which streams are the log files themselves.
 """
 
 # pathlib would double the shim's start-up time.
@@ -18,12 +19,18 @@ if TYPE_CHECKING:
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import log_writer
+    from executors.process import direct_log, log_writer, stdio_choice
 else:
+    import direct_log
     import log_writer
+    import stdio_choice
 
 #: The capacity of a pipe on Linux, and its capacity once the program has filled it. Linux limits each user's total.
 DEFAULT_PIPE_BYTES, LARGE_PIPE_BYTES = 64 * 1024, 256 * 1024
+#: The largest capacity that Linux grants by default.
+MAX_PIPE_BYTES = 1024 * 1024
+#: The interval at which the shim checks the size of a log that the program writes directly.
+DIRECT_LOG_POLL_S = 0.05
 #: From <linux/fcntl.h>.
 F_SETPIPE_SZ = 1031
 #: The pause after a short read. A program that writes single lines would otherwise wake the shim for each of them.
@@ -44,26 +51,41 @@ class JobOutput:
         #: The descriptors that the program receives, by stream. An interactive job has its own pipe for stdout.
         self.write_ends: dict[str, int] = {}
         self._streams_by_read_end: dict[int, str] = {}
+        self._enlarged_read_ends: set[int] = set()
+        self._direct_logs: dict[str, direct_log.DirectLog] = {}
+        # The keywords are optional, because during an upgrade the node process may be older than this file.
+        self._keywords = [keyword.encode().lower() for keyword in order.get("log_keywords", ())]
+        file_streams = stdio_choice.choose_file_streams(job_dir, order)
         logged_streams = ("stderr",) if order.get("stdout") else ("stdout", "stderr")
         for stream in logged_streams:
-            read_end, self.write_ends[stream] = os.pipe()
-            os.set_blocking(read_end, False)
-            self._streams_by_read_end[read_end] = stream
+            self.write_ends[stream] = self._open_file(stream) if stream in file_streams else self._open_pipe(stream)
         #: The names of the pipes in /proc.
-        self.pipe_names = {f"pipe:[{os.fstat(end).st_ino}]" for end in self.write_ends.values()}
-        self._enlarged_read_ends: set[int] = set()
+        self.pipe_names = {f"pipe:[{os.fstat(end).st_ino}]" for end in self._streams_by_read_end}
         self._logs = self._open_logs()
         self._spare_path = f"{job_dir}/output.spare"
         reserve_file(self._spare_path, SPARE_BYTES)
         self._bytes_at_stop: dict[str, int] = {}
         self._result_at_stop = (0, 0)
 
+    def _open_file(self, stream: str) -> int:
+        log = direct_log.DirectLog(self._job_dir, stream, self._order["max_log_bytes"], self._keywords)
+        self._direct_logs[stream] = log
+        return log.write_end
+
+    def _open_pipe(self, stream: str) -> int:
+        read_end, write_end = os.pipe()
+        os.set_blocking(read_end, False)
+        self._streams_by_read_end[read_end] = stream
+        if stream == "stdout" and stdio_choice.runs_nodejs(self._order.get("argv", ())):
+            # Node.js can fill the pipe and exit before the first read, and drops the output that did not fit.
+            self._enlarged_read_ends.add(read_end)
+            _enlarge_pipe(read_end, MAX_PIPE_BYTES)
+        return write_end
+
     def _open_logs(self) -> dict[str, log_writer.LogWriter]:
-        # The keywords are optional, because during an upgrade the node process may be older than this file.
-        keywords = [keyword.encode().lower() for keyword in self._order.get("log_keywords", ())]
         streams = self._streams_by_read_end.values()
         max_bytes = self._order["max_log_bytes"]
-        return {stream: log_writer.LogWriter(self._job_dir, stream, max_bytes, keywords) for stream in streams}
+        return {stream: log_writer.LogWriter(self._job_dir, stream, max_bytes, self._keywords) for stream in streams}
 
     def copy_until_readable(self, wake: int, timeout_s: float) -> bool:
         """Copy output until the descriptor `wake` is readable or the time is over. Return whether it is readable."""
@@ -71,12 +93,18 @@ class JobOutput:
         for log in self._logs.values():
             log.flush()  # The disk may have had no space before.
         while (remaining_s := deadline_s - time.monotonic()) > 0:
-            ready, _, _ = select.select([wake, *self._streams_by_read_end], [], [], remaining_s)
+            self._limit_direct_logs()
+            wait_s = min(remaining_s, DIRECT_LOG_POLL_S) if self._direct_logs else remaining_s
+            ready, _, _ = select.select([wake, *self._streams_by_read_end], [], [], wait_s)
             if wake in ready:
                 return True
             if ready and max([self._copy_from_pipe(read_end) for read_end in ready]) < DEFAULT_PIPE_BYTES // 4:
                 time.sleep(BATCH_S)  # Let more lines gather in the pipe. No event says that it has filled up.
         return False
+
+    def _limit_direct_logs(self) -> None:
+        for log in self._direct_logs.values():
+            log.discard_excess_output()
 
     def copy_for(self, duration_s: float) -> None:
         for read_end in select.select(list(self._streams_by_read_end), [], [], duration_s)[0]:
@@ -94,16 +122,18 @@ class JobOutput:
             pass  # The disk was already full, or the job has deleted the file.
         for log in self._logs.values():
             log.close()
+        self._limit_direct_logs()
 
     def close_after_shim_failure(self) -> None:
         """Like `close`, in a forked process. Its logs are stale, because the shim has written since the fork."""
         self._logs = self._open_logs()
+        self._direct_logs = {}
         self.close()
 
     def _copy_buffered_output(self) -> None:
         for read_end in self._streams_by_read_end:
             # One read empties a pipe of at most this size, even if the program has enlarged it to the usual maximum.
-            self._copy_from_pipe(read_end, 4 * LARGE_PIPE_BYTES)
+            self._copy_from_pipe(read_end, MAX_PIPE_BYTES)
 
     def _copy_from_pipe(self, read_end: int, max_bytes: int = LARGE_PIPE_BYTES) -> int:
         """Copy one chunk, and return its size."""
@@ -118,7 +148,7 @@ class JobOutput:
         # A pipe is full before its capacity is reached if the writes do not fill its pages.
         if len(data) >= DEFAULT_PIPE_BYTES // 2 and read_end not in self._enlarged_read_ends:
             self._enlarged_read_ends.add(read_end)
-            _enlarge_pipe(read_end)
+            _enlarge_pipe(read_end, LARGE_PIPE_BYTES)
         self._logs[stream].write(data)
         return len(data)
 
@@ -126,16 +156,19 @@ class JobOutput:
         """Call this before signaling the job. Only the first call has an effect."""
         if not self._bytes_at_stop:
             self._copy_buffered_output()
-            self._bytes_at_stop = {stream: log.total_bytes for stream, log in self._logs.items()}
+            self._bytes_at_stop = {stream: self._count_bytes(stream) for stream in self.write_ends}
             self._result_at_stop = self._read_result_size_and_mtime()
 
     def measure_output_after_stop(self) -> dict[str, Any] | None:
         """Return the field `after_stop` of exit.json, which is None if the shim did not signal the job."""
         if not self._bytes_at_stop:
             return None
-        log_bytes = {stream: self._logs[stream].total_bytes - size for stream, size in self._bytes_at_stop.items()}
+        log_bytes = {stream: max(self._count_bytes(stream) - size, 0) for stream, size in self._bytes_at_stop.items()}
         wrote_result = self._read_result_size_and_mtime() != self._result_at_stop
         return {"log_bytes": log_bytes, "wrote_result": wrote_result}
+
+    def _count_bytes(self, stream: str) -> int:
+        return (self._direct_logs.get(stream) or self._logs[stream]).total_bytes
 
     def _read_result_size_and_mtime(self) -> tuple[int, int]:
         try:
@@ -157,12 +190,12 @@ def reserve_file(path: str, size_bytes: int) -> None:
         return
 
 
-def _enlarge_pipe(descriptor: int) -> None:
+def _enlarge_pipe(descriptor: int, size_bytes: int) -> None:
     if sys.platform != "linux":
         return
     import fcntl  # Imported lazily, because few programs fill a pipe.
 
     try:
-        fcntl.fcntl(descriptor, F_SETPIPE_SZ, LARGE_PIPE_BYTES)
+        fcntl.fcntl(descriptor, F_SETPIPE_SZ, size_bytes)
     except OSError:
         return  # The user's pipes have reached their limit, so the copy is only slower.

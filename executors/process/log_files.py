@@ -1,9 +1,10 @@
 """The files that hold a job's stdout or stderr. The shim imports this module, so its rules apply here too.
 
-    STREAM.log           the whole output, until it is split; afterwards, a link to the newest segment
+    STREAM.log           the whole output up to the log's limit; afterwards, a link to the newest segment
     STREAM.OFFSET.log    a segment: the output from byte OFFSET on
     STREAM.excerpt       lines of the discarded output that contain a keyword, each preceded by its offset
-    STREAM.log.1         the older part of a log that a shim of release 0.5.0 or earlier has truncated
+    STREAM.hole          the number of discarded bytes at the start of a log that has no segments; see `direct_log`
+    STREAM.log.1         the older part of a log that `direct_log`, or a shim of release 0.5.0 or earlier, has truncated
 
 An offset counts all bytes of the output, including discarded ones. Bytes that no segment holds form a gap. A segment
 never changes its offset, so readers need no lock.
@@ -17,6 +18,8 @@ from __future__ import annotations
 import os
 import stat
 
+#: A log that has exceeded its size limit discards one of this many parts at a time.
+SEGMENTS_PER_LOG = 4
 #: A keyword selects about this many lines of one block of output. More matching lines are sampled evenly.
 MAX_LINES_PER_KEYWORD = 500
 #: The last lines with a keyword are never left out of a sample, so only these can be the last match of a pattern.
@@ -25,6 +28,11 @@ UNSAMPLED_LINES = 20
 MAX_LINE_BYTES = 2048
 #: The size limit of an excerpt, which must fit into one response of an SSH host.
 MAX_EXCERPT_BYTES = 384 * 1024
+
+
+def compute_retained_bytes(max_bytes: int) -> int:
+    """Return how much of its newest output a log keeps when it discards older output."""
+    return max_bytes - max_bytes // SEGMENTS_PER_LOG
 
 
 def build_segment_path(job_dir: str, stream: str, offset: int) -> str:
@@ -70,7 +78,15 @@ class StoredLog:
     def __init__(self, job_dir: str, stream: str) -> None:
         #: The start offset, end offset and file descriptor of each segment, oldest first.
         self.segments: list[tuple[int, int, int]] = []
-        if not self._add_segment(f"{job_dir}/{stream}.log", 0, os.O_NOFOLLOW):
+        self._hole_path = _build_hole_path(job_dir, stream)
+        #: The descriptor of STREAM.log, unless the log has been split. Its positions are offsets, even after a hole.
+        self._unsplit_file = open_for_reading(f"{job_dir}/{stream}.log", os.O_NOFOLLOW)
+        if self._unsplit_file is not None:
+            hole_bytes = self._read_hole_size()
+            start = hole_bytes if hole_bytes and is_in_hole(self._unsplit_file, 0) else 0
+            end = os.fstat(self._unsplit_file).st_size
+            self.segments.append((min(start, end), end, self._unsplit_file))
+        else:
             for offset in _list_segment_offsets(job_dir, stream):
                 self._add_segment(build_segment_path(job_dir, stream, offset), offset)
         self.end = self.segments[-1][1] if self.segments else 0
@@ -81,11 +97,14 @@ class StoredLog:
             self.start = -os.fstat(older_part).st_size - 1
             self.segments.insert(0, (self.start, -1, older_part))
 
-    def _add_segment(self, path: str, offset: int, flags: int = 0) -> bool:
-        descriptor = open_for_reading(path, flags)
+    def _add_segment(self, path: str, offset: int) -> None:
+        descriptor = open_for_reading(path)
         if descriptor is not None:
             self.segments.append((offset, offset + os.fstat(descriptor).st_size, descriptor))
-        return descriptor is not None
+
+    def _read_hole_size(self) -> int:
+        text = read_start_of_file(self._hole_path, 18)
+        return int(text) if text.isdigit() else 0
 
     def __enter__(self) -> StoredLog:
         return self
@@ -99,13 +118,33 @@ class StoredLog:
         for start, end, descriptor in self.segments:
             position = max(offset, start)
             if position < end:
+                is_unsplit = descriptor == self._unsplit_file
+                file_position = position if is_unsplit else position - start
                 try:
-                    data = os.pread(descriptor, min(max_bytes, end - position), position - start)
+                    data = os.pread(descriptor, min(max_bytes, end - position), file_position)
                 except OSError:
                     continue
+                if is_unsplit and b"\0" in data and (hole_bytes := self._read_hole_size()) > position:
+                    return self.read(hole_bytes, max_bytes)  # The hole has grown since the log was opened.
                 if data:
                     return position, data
         return self.end, b""
+
+
+def is_in_hole(descriptor: int, position: int) -> bool:
+    try:
+        return os.pread(descriptor, 1, position) == b"\0"
+    except OSError:
+        return False
+
+
+def write_hole_size(job_dir: str, stream: str, size_bytes: int) -> None:
+    """Raises OSError."""
+    replace_file(_build_hole_path(job_dir, stream), b"%d" % size_bytes)
+
+
+def _build_hole_path(job_dir: str, stream: str) -> str:
+    return f"{job_dir}/{stream}.hole"
 
 
 def _list_segment_offsets(job_dir: str, stream: str) -> list[int]:
@@ -151,20 +190,28 @@ def _extract_line(output: bytes, position: int) -> tuple[int, bytes]:
     return start, text.rpartition(b" ")[0] if len(text) == MAX_LINE_BYTES else b""
 
 
-def read_excerpt(job_dir: str, stream: str) -> bytes:
-    descriptor = open_for_reading(build_excerpt_path(job_dir, stream))
+def read_start_of_file(path: str, max_bytes: int) -> bytes:
+    descriptor = open_for_reading(path)
     if descriptor is None:
         return b""
     with open(descriptor, "rb") as file:
-        return file.read(MAX_EXCERPT_BYTES)
+        return file.read(max_bytes)
+
+
+def replace_file(path: str, content: bytes) -> None:
+    """Replace a file atomically. Raises OSError."""
+    with open(f"{path}.partial", "wb") as file:
+        file.write(content)
+    os.replace(f"{path}.partial", path)
+
+
+def read_excerpt(job_dir: str, stream: str) -> bytes:
+    return read_start_of_file(build_excerpt_path(job_dir, stream), MAX_EXCERPT_BYTES)
 
 
 def write_excerpt(job_dir: str, stream: str, excerpt: bytes) -> None:
-    """Replace the excerpt atomically. Raises OSError."""
-    path = build_excerpt_path(job_dir, stream)
-    with open(f"{path}.partial", "wb") as file:
-        file.write(excerpt)
-    os.replace(f"{path}.partial", path)
+    """Raises OSError."""
+    replace_file(build_excerpt_path(job_dir, stream), excerpt)
 
 
 def encode_excerpt(lines: list[tuple[int, bytes]]) -> bytes:

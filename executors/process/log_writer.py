@@ -9,12 +9,11 @@ import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from executors.process import log_files
+    from executors.process import log_excerpt, log_files
 else:
+    import log_excerpt
     import log_files
 
-#: A log at its size limit has this many segments, and loses one at a time.
-SEGMENTS_PER_LOG = 4
 #: A full segment ends with the current line, unless the line is longer than this.
 MAX_OVERHANG_BYTES = 64 * 1024
 #: The output that is held in memory while the disk is full.
@@ -28,7 +27,6 @@ class LogWriter:
         self._job_dir = job_dir
         self._stream = stream
         self._max_bytes = max_bytes
-        self._keywords = keywords
         with log_files.StoredLog(job_dir, stream) as log:
             bounds = [(start, end) for start, end, _ in log.segments if start >= 0] or [(0, 0)]
         #: The start and end offsets of the segments before the current one, and those of the current segment.
@@ -40,8 +38,7 @@ class LogWriter:
         #: The output that has not been written yet, and its offset. The offset exceeds `_end` after a gap.
         self._pending = b""
         self._pending_offset = self._end
-        self._excerpt = log_files.decode_excerpt(log_files.read_excerpt(job_dir, stream))
-        self._is_excerpt_saved = True
+        self._excerpt = log_excerpt.LogExcerpt(job_dir, stream, keywords)
         self.flush()
 
     @property
@@ -74,7 +71,7 @@ class LogWriter:
     def flush(self) -> None:
         """Write as much as the disk accepts."""
         # A reader that finds a gap must also find its lines.
-        self._save_excerpt()
+        self._excerpt.save()
         try:
             if self._pending and self._descriptor >= 0 and not os.fstat(self._descriptor).st_nlink:
                 # The job has deleted its log, for example with `rm *.log`.
@@ -91,7 +88,9 @@ class LogWriter:
             return
 
     def _write_to_segment(self) -> None:
-        room_bytes = max(self._max_bytes // SEGMENTS_PER_LOG, 1) - (self._end - self._start)
+        # The first segment is STREAM.log itself, in which programs expect their whole output.
+        segment_bytes = self._max_bytes // log_files.SEGMENTS_PER_LOG if self._start else self._max_bytes
+        room_bytes = max(segment_bytes, 1) - (self._end - self._start)
         if room_bytes <= 0 and (not self._line_head or -room_bytes >= MAX_OVERHANG_BYTES):
             self._start_next_segment()
             return
@@ -115,17 +114,11 @@ class LogWriter:
             self._delete_segment(self._start)
         self._descriptor = descriptor
         self._start = self._end = self._pending_offset
-        while self._older_segments and sum(end - start for start, end in self._older_segments) >= self._max_bytes:
-            self._discard_segment(*self._older_segments.pop(0))
-
-    def _discard_segment(self, start: int, end: int) -> None:
-        if self._keywords:
-            with log_files.StoredLog(self._job_dir, self._stream) as log:
-                offset, output = log.read(start, end - start)
-            if offset == start:
-                self._add_to_excerpt(start, output)
-                self._save_excerpt()
-        self._delete_segment(start)
+        retained_bytes = log_files.compute_retained_bytes(self._max_bytes)
+        while self._older_segments and sum(end - start for start, end in self._older_segments[1:]) >= retained_bytes:
+            oldest_start, oldest_end = self._older_segments.pop(0)
+            self._excerpt.add_stored_output(oldest_start, oldest_end)
+            self._delete_segment(oldest_start)
 
     def _delete_segment(self, offset: int) -> None:
         try:
@@ -134,38 +127,8 @@ class LogWriter:
             return
 
     def _discard_pending_output(self, size_bytes: int) -> None:
-        self._add_to_excerpt(self._pending_offset - len(self._line_head), self._line_head + self._pending[:size_bytes])
+        line_offset = self._pending_offset - len(self._line_head)
+        self._excerpt.add_output(line_offset, self._line_head + self._pending[:size_bytes])
         self._line_head = b""
         self._pending = self._pending[size_bytes:]
         self._pending_offset += size_bytes
-
-    def _add_to_excerpt(self, offset: int, output: bytes) -> None:
-        new_lines = [(offset + position, line) for position, line in log_files.select_lines(output, self._keywords)]
-        if not new_lines:
-            return
-        lines = sorted(self._excerpt + new_lines)
-        # Each keyword has its own share, so that frequent lines cannot displace a single result.
-        share_bytes = log_files.MAX_EXCERPT_BYTES // len(self._keywords)
-        retained_lines = set()
-        for keyword in self._keywords:
-            lines_with_keyword = [(position, line) for position, line in lines if keyword in line.lower()]
-            retained_lines.update(_thin_out_lines(lines_with_keyword, share_bytes))
-        self._excerpt = sorted(retained_lines)
-        self._is_excerpt_saved = False
-
-    def _save_excerpt(self) -> None:
-        if self._is_excerpt_saved:
-            return
-        try:
-            log_files.write_excerpt(self._job_dir, self._stream, log_files.encode_excerpt(self._excerpt))
-        except OSError:
-            return
-        self._is_excerpt_saved = True
-
-
-def _thin_out_lines(lines: list[tuple[int, bytes]], max_bytes: int) -> list[tuple[int, bytes]]:
-    """Drop every second line, except the last ones, until the lines fit into `max_bytes`."""
-    while len(lines) > log_files.UNSAMPLED_LINES + 1 and len(log_files.encode_excerpt(lines)) > max_bytes:
-        older_count = len(lines) - log_files.UNSAMPLED_LINES
-        lines = lines[:older_count:2] + lines[older_count:]
-    return lines

@@ -4,13 +4,13 @@
     python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
-                                  log_keywords, short_tmpdir, cache_lock, and the pipes of an interactive job
+                                  log_keywords, stdio, short_tmpdir, cache_lock, and the pipes of an interactive job
     lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
     pids.json    written first    PID, process group and start time of the job's process
     memory.json  every second     the job's memory and the limit; see `memory_samples`
     shim-killed  by the guard     exists if another process has killed the shim, but not the guard
     exit.json    written last     the exit status; written atomically, so it is either complete or missing
-    stdout.log, stderr.log        the job's output, which the shim reads from pipes; see `log_files`
+    stdout.log, stderr.log        the job's output; see `job_output` and `log_files`
 
     signal or time                action of the shim
     SIGTERM                       send SIGTERM to the job (see `stop_signals`), then SIGKILL after the grace period
@@ -212,6 +212,7 @@ def main(job_dir: str) -> int:
         if not job_processes.kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
         output.close()
+        record["had_pipes"] = bool(output.pipe_names)
         record["after_stop"] = output.measure_output_after_stop()
     short_tmpdir.delete_links(job_dir)
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(boot_clock.seconds_since_boot(), 3))

@@ -50,6 +50,8 @@ class ShimJobSpec(Struct, frozen=True):
     #: Whether the shim records the job's memory, and the reservation that it records with it. See `memory_samples`.
     sample_memory: bool = False
     reserved_bytes: int = 0
+    #: The kind of stdout and stderr: `auto`, `pipes` or `files`. See `stdio_choice`.
+    stdio: str = "pipes"
 
 
 class OutputAfterStop(Struct, frozen=True):
@@ -78,6 +80,8 @@ class ExitRecord(Struct, frozen=True):
     oom_kills: int = 0
     #: Whether a command of a bash pipeline ended at the time of an OOM kill.
     oom_in_pipeline: bool = False
+    #: Whether stdout or stderr was a pipe to the shim. False if the shim is from an earlier release.
+    had_pipes: bool = False
 
 
 def start_shim(

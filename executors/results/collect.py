@@ -98,6 +98,10 @@ def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryC
             with closing(output_lines.iter_output_newest_first(folder, stream, keywords)) as blocks:
                 lines = output_patterns.iter_lines_of_blocks_backwards(pattern, blocks)
                 match = output_patterns.find_first_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S)
+                if match is None:
+                    # The search of a long log can run out of time. Treat the remaining lines like discarded output.
+                    keyword_lines = (line for line in lines if any(word.lower() in line.lower() for word in keywords))
+                    match = output_patterns.find_first_match(pattern, keyword_lines, SUMMARY_SEARCH_TIMEOUT_S)
             if match:
                 groups = {name: text for name, text in match.groupdict().items() if text is not None}
                 return summary.parse_summary_counts_and_metrics(groups, template.require_counts), match.string

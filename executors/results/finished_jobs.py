@@ -24,6 +24,7 @@ from executors.results.collect import (
 from executors.results.exit_status import TERMINATED
 from executors.results.outcome import Failure, Success
 from executors.results.output_files import add_files_to_result
+from executors.results.pipe_errors import add_pipe_advice
 from executors.results.result_format import NoUsableResult, ResultFile
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
@@ -63,9 +64,11 @@ def determine_job_outcome(
     )
     if isinstance(verdict, Success) or exit_record is None or stop_cause == "timeout":
         return verdict
-    return (
-        _diagnose_failure_behind_launcher(folder, work, template, exit_record, stop_cause, notice, gang_rank) or verdict
+    program_failure = _diagnose_failure_behind_launcher(
+        folder, work, template, exit_record, stop_cause, notice, gang_rank
     )
+    failure = program_failure or verdict
+    return add_pipe_advice(failure, folder.path, template) if exit_record.had_pipes else failure
 
 
 def determine_command_outcome(

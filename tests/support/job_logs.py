@@ -9,6 +9,7 @@ from pathlib import Path
 from executors.jobs.logs import LogFollower, Stream
 from executors.process.log_writer import LogWriter
 from executors.text.log_gaps import format_gap_marker
+from ringrift_cluster.extensions.ssh_hosts.remote import log_mirror
 
 
 def write_log(folder: Path, output: bytes, max_bytes: int, keywords: Iterable[str] = ()) -> None:
@@ -18,6 +19,15 @@ def write_log(folder: Path, output: bytes, max_bytes: int, keywords: Iterable[st
     for start in range(0, len(output), 65_536):
         writer.write(output[start : start + 65_536])
     writer.close()
+
+
+def update_mirror(host: Path, gateway: Path, max_log_bytes: int) -> bool:
+    """Copy one update of an SSH host's stdout to its gateway, and return whether more output is waiting."""
+    copy = log_mirror.describe_copy(gateway, "stdout")
+    header, body = log_mirror.read_update(host, "stdout", copy, max_log_bytes, 1_000_000)
+    for _ in range(1 if header.get("is_truncated") else 2):  # Two polls can overlap.
+        log_mirror.apply_update(gateway, "stdout", header, body)
+    return header["has_more"]
 
 
 def read_whole_log(folder: Path, stream: Stream = "stdout") -> bytes:
@@ -43,7 +53,7 @@ FLOODS_AFTER_RESULT = """
 import sys
 print("first", flush=True)
 open("/dev/stdout", "w").write("games 5\\n")
-sys.stdout.write(("x" * 99 + "\\n") * 200_000)
+sys.stdout.write(("x" * 99 + "\\n") * 320_000)
 """
-FLOOD_OUTPUT = b"first\ngames 5\n" + (b"x" * 99 + b"\n") * 200_000
+FLOOD_OUTPUT = b"first\ngames 5\n" + (b"x" * 99 + b"\n") * 320_000
 FLOOD_SUMMARY = r"^games (?P<games>\d+)"

@@ -26,10 +26,12 @@ from executors.machine import cgroups, host
 from executors.machine.host import Clock
 from executors.process import (
     boot_clock,
+    direct_log,
     job_cache,
     job_output,
     job_processes,
     kill_evidence,
+    log_excerpt,
     log_files,
     log_writer,
     memory_samples,
@@ -40,6 +42,7 @@ from executors.process import (
     shim_files,
     shim_watchdog,
     short_tmpdir,
+    stdio_choice,
     stop_signals,
     tree_commit,
 )
@@ -217,6 +220,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
+    modules += [direct_log, log_excerpt, stdio_choice]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
     modules += [boot_clock, job_processes, program_start, shim_files, shim_watchdog]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}

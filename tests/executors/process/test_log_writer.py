@@ -15,7 +15,7 @@ from executors.process import log_files, log_writer
 from executors.process.log_writer import LogWriter
 from executors.text.log_gaps import LogPosition, format_gap_marker
 from ringrift_cluster.extensions.ssh_hosts.remote import log_mirror
-from tests.support.job_logs import assert_log_shows_output, read_whole_log, write_log
+from tests.support.job_logs import assert_log_shows_output, read_whole_log, update_mirror, write_log
 
 MAX_BYTES = 2_000
 
@@ -34,14 +34,6 @@ class FailingDisk:
         if self._rng.random() < 0.1:
             return self._write(descriptor, data[: self._rng.randint(1, 5)])
         raise OSError(errno.ENOSPC, "the disk is full")
-
-
-def update_mirror(host: Path, gateway: Path, max_log_bytes: int) -> bool:
-    copy = log_mirror.describe_copy(gateway, "stdout")
-    header, body = log_mirror.read_update(host, "stdout", copy, max_log_bytes, 1_000_000)
-    for _ in range(2):  # Two polls can overlap.
-        log_mirror.apply_update(gateway, "stdout", header, body)
-    return header["has_more"]
 
 
 @pytest.mark.parametrize("is_mirrored", [False, True])
@@ -94,6 +86,30 @@ def test_readers_get_each_byte_once_or_a_marker(
     assert [line for line in lines.splitlines() if line != b"noise"] == [
         line for line in output.splitlines() if line != b"noise"
     ]
+
+
+@pytest.mark.parametrize("size_bytes", range(500, 3 * MAX_BYTES, 250))
+def test_the_log_file_is_whole_up_to_the_limit_and_the_log_then_keeps_its_end(tmp_path: Path, size_bytes: int) -> None:
+    output = b"".join(b"%09d\n" % number for number in range(size_bytes // 10))
+    write_log(tmp_path, output, MAX_BYTES)
+    assert ((tmp_path / "stdout.log").read_bytes() == output) is (size_bytes <= MAX_BYTES)
+    gaps = assert_log_shows_output(read_whole_log(tmp_path), output)
+    stored_bytes = size_bytes - sum(end - start for start, end in gaps)
+    assert min(size_bytes, 0.75 * MAX_BYTES) <= stored_bytes <= 1.75 * MAX_BYTES
+
+
+@pytest.mark.parametrize(
+    "files",
+    [{"stdout.log.1": "one\n", "stdout.log": "two\n"}, {"stdout.0.log": "one\n", "stdout.4.log": "two\n"}],
+    ids=["0.5.0", "0.6.0"],
+)
+def test_the_log_of_a_released_shim_is_read_whole(tmp_path: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    if "stdout.log" not in files:
+        (tmp_path / "stdout.log").symlink_to("stdout.4.log")
+    assert tail_file(tmp_path, "stdout", 5) == "one\ntwo\n"
+    assert read_output_since(tmp_path, "stdout", None, [], 100)[0] == b"one\ntwo\n"
 
 
 def test_a_marker_that_a_job_prints_does_not_move_the_position() -> None:

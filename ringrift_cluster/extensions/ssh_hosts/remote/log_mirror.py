@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import zlib
 from pathlib import Path
 from typing import Any
@@ -33,7 +34,7 @@ def read_update(
             excerpt = b""
         if len(excerpt) >= max_bytes:
             return {"size": 0, "has_more": True}, b""
-        # A shim of release 0.5.0 or earlier truncates its log.
+        # A log that the program writes directly can be truncated.
         is_truncated = log.end < copy["end"]
         start, data = log.read(0 if is_truncated else copy["end"], min(max_log_bytes, max_bytes - len(excerpt)))
         header = {
@@ -57,16 +58,44 @@ def apply_update(folder: Path, stream: str, header: dict[str, Any], body: bytes)
         log_files.write_excerpt(str(folder), stream, body[:excerpt_bytes])
     if header["is_truncated"]:
         with contextlib.suppress(FileNotFoundError):
-            (folder / f"{stream}.log").replace(folder / f"{stream}.log.1")
+            (folder / f"{stream}.log").resolve().replace(folder / f"{stream}.log.1")
+        # If the copy had segments, the link and the older segments remain.
+        (folder / f"{stream}.log").unlink(missing_ok=True)
+        _delete_segments_before(folder, stream, sys.maxsize)
+    host_offset = max([offset for offset in offsets if offset <= start], default=start)
+    _append_to_copy(folder, stream, start, body[excerpt_bytes:], host_offset)
+    _delete_segments_before(folder, stream, offsets[0])
+
+
+def _append_to_copy(folder: Path, stream: str, start: int, data: bytes, host_offset: int) -> None:
+    """Store the output from `start` on, which belongs to the host's segment that begins at `host_offset`."""
     with log_files.StoredLog(str(folder), stream) as log:
-        copied_offsets, copied_end = [offset for offset, _, _ in log.segments], log.end
-    segment_offset = max([offset for offset in offsets if offset <= start], default=start)
-    # Otherwise nothing is new, or a concurrent poll has already applied this update.
-    if start > copied_end or (start == copied_end and body[excerpt_bytes:]):
-        descriptor = log_files.open_segment_for_appending(str(folder), stream, segment_offset)
-        with os.fdopen(descriptor, "ab") as file:
-            if segment_offset + file.tell() == start:
-                file.write(body[excerpt_bytes:])
-    for offset in copied_offsets:
-        if 0 <= offset < offsets[0]:
-            Path(log_files.build_segment_path(str(folder), stream, offset)).unlink(missing_ok=True)
+        last_offset, copied_end = max([0, *(offset for offset, _, _ in log.segments)]), log.end
+    if start < copied_end or (start == copied_end and not data):
+        return  # Nothing is new, or a concurrent poll has already applied this update.
+    if start > copied_end or start == host_offset:
+        _append_to_segment(folder, stream, start, start, data)
+    elif last_offset >= host_offset:
+        _append_to_segment(folder, stream, last_offset, start, data)
+    else:
+        # The hole in the host's log has reached the copy's last segment. The copy can delete only whole segments, so
+        # it starts another one after the current line.
+        line_end = data[: log_files.MAX_LINE_BYTES].splitlines(keepends=True)[0]
+        _append_to_segment(folder, stream, last_offset, start, line_end)
+        if line_end != data or line_end.endswith((b"\n", b"\r")):
+            next_offset = start + len(line_end)
+            _append_to_segment(folder, stream, next_offset, next_offset, data[len(line_end) :])
+
+
+def _append_to_segment(folder: Path, stream: str, segment_offset: int, start: int, data: bytes) -> None:
+    descriptor = log_files.open_segment_for_appending(str(folder), stream, segment_offset)
+    with os.fdopen(descriptor, "ab") as file:
+        if segment_offset + file.tell() == start:
+            file.write(data)
+
+
+def _delete_segments_before(folder: Path, stream: str, offset: int) -> None:
+    with log_files.StoredLog(str(folder), stream) as log:
+        obsolete_offsets = [start for start, end, _ in log.segments if 0 <= start < offset and end <= offset]
+    for start in obsolete_offsets:
+        Path(log_files.build_segment_path(str(folder), stream, start)).unlink(missing_ok=True)

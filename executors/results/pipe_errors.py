@@ -1,0 +1,38 @@
+"""Recognizes the failures of programs that need regular files as stdout and stderr."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+from executors.jobs import logs
+from executors.process import stdio_choice
+from executors.results.outcome import Failure
+from statemachine.settings.templates import Template
+
+SEARCHED_LINES = 30
+_SET_OPTION = 'set `stdio = "files"` in the template, or in the stage of ringrift.toml'
+FILE_OPERATION_ADVICE = (
+    f"The job's output goes to pipes. If the program syncs or seeks stdout or stderr, {_SET_OPTION}."
+)
+NODEJS_ADVICE = f"Node.js can drop its last output to a pipe at `process.exit`. If output is missing, {_SET_OPTION}."
+
+_PIPE_ERROR = re.compile(r"illegal seek|invalid seek|\bESPIPE\b|not seekable|SyncFailedException", re.IGNORECASE)
+#: `fsync` fails on a pipe with EINVAL, which has many other causes.
+_INVALID_ARGUMENT = re.compile(r"invalid argument|\bEINVAL\b", re.IGNORECASE)
+_SYNC_CALL = re.compile(r"\b(?:fsync|fdatasync|sync(?:ing|_all|_data)?\b)", re.IGNORECASE)
+
+
+def add_pipe_advice(failure: Failure, folder: Path, template: Template) -> Failure:
+    """Name the option `stdio` in the error of a job that had pipes, if they typically cause that error. Blocks."""
+    if failure.error_class not in ("user", "no_output"):
+        return failure
+    last_output = logs.read_last_output_lines(folder, SEARCHED_LINES)
+    # The traceback of `python -c` may not show the failed line.
+    calls_sync = any(_SYNC_CALL.search(text) for text in (last_output, *template.argv))
+    if _PIPE_ERROR.search(last_output) or (calls_sync and _INVALID_ARGUMENT.search(last_output)):
+        return replace(failure, error=f"{failure.error}\n{FILE_OPERATION_ADVICE}")
+    if failure.error_class == "no_output" and template.summary and stdio_choice.runs_nodejs(template.argv):
+        return replace(failure, error=f"{failure.error}\n{NODEJS_ADVICE}")
+    return failure
