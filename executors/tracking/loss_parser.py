@@ -2,9 +2,9 @@
 
 A line such as `Epoch [3/20], Train Loss: 0.71, Val Loss: 0.80` yields `train_loss` and `val_loss` at step 3. A number
 is a loss only if the program calls it one: its name contains "loss" and is not a setting such as `loss_weight`, or it
-is listed as a part of a loss, as in `losses: policy 0.3, value 0.2` and `loss 0.5 (policy 0.3, value 0.2)`. A loss
-belongs to the data split that the line mentions last before it, so `Train: loss 0.5 | Val: loss 0.9` yields `loss` and
-`val_loss`.
+is listed as a part of a loss, as in `losses: policy 0.3, value 0.2` and `loss 0.5 policy 0.3 value 0.2`. Leela Zero's
+lines are recognized by their layout. A loss belongs to the data split that the line mentions last before it, so
+`Train: loss 0.5 | Val: loss 0.9` yields `loss` and `val_loss`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from executors.tracking.curve_names import (
 from executors.tracking.steps import COUNTERS
 
 #: Every line from which this module can read a loss contains one of these words, in any letter case.
-LOSS_WORDS = ("loss",)
+LOSS_WORDS = ("loss", "policy=")
 #: The maximum nesting depth searched in a JSON row.
 MAX_DEPTH = 4
 #: The names of columns whose value identifies the data split of a row.
@@ -52,6 +52,13 @@ _PART = re.compile(
 _LIST_HEADING = re.compile(r"""(?<![\w./-])loss(?:es)?\b["']?\s*[:=]?\s*[{(\[]?""", re.IGNORECASE)
 #: The bracket between a loss and its parts, as in `loss 0.5 (policy 0.3, value 0.2)`.
 _OPENING_BRACKET = re.compile(r"\s*[(\[]")
+#: A part that follows its loss without a bracket. Other names, and numbers with a unit of time, are usually not losses.
+_ADJACENT_PART = re.compile(
+    rf"""[\s,;|+"'-]*(?P<name>policy|value|actor|critic){_SEPARATOR}{_NUMBER}(?! (?:ms|us|s|sec)\b)""", re.IGNORECASE
+)
+#: Leela Zero and its descendants print their losses without the word "loss".
+_LEELA_LINE = re.compile(r"step \d++.{0,40} policy=.{0,120} total=")
+_LEELA_PART = re.compile(rf" (?P<name>policy|value|mse|total)={_NUMBER}")
 #: A word that labels the rest of a line, unlike the same word in a path or in a setting such as `test=0`.
 _SPLIT_LABEL = re.compile(rf"""(?<![\w./-])(?:{SPLIT_WORDS})(?![\w/=-]|\.\w|["']:\s*[^\s{{])""", re.IGNORECASE)
 #: After a slash or `per`, the word is the unit of a rate, as in `time/step 12 ms`.
@@ -66,7 +73,7 @@ _NO_COUNTER_COLUMN = re.compile(r"loss|per_|time[_/]|(?:^|_)(?:ms|s|sec|max)[_/]
 #: The position within an epoch, as in `[100/2000 (5%)]` or in a progress bar.
 _POSITION = re.compile(r"[\[(|]\s*(?P<value>\d+)/\d+(?![\d/])")
 _MATCH_RESULT = re.compile(rf"\b(?P<name>win|won|draw|tie)s?{_SEPARATOR}{_NUMBER}", re.IGNORECASE)
-_LOSS_WORD = re.compile("|".join(LOSS_WORDS), re.IGNORECASE)
+_LOSS_WORD = re.compile("loss", re.IGNORECASE)
 _TABLE_ROW = re.compile(r"[|│]\s*([\w/ .-]{1,80})[|│]\s*(\S*)\s*[|│]\s*")
 _HEADING = re.compile(rf"\W{{0,40}}({SPLIT_WORDS})(?: (?:results?|set|metrics))?\W{{0,40}}", re.IGNORECASE)
 #: The key of the Hugging Face Trainer's final summary, whose `train_loss` is the mean over the whole run.
@@ -92,7 +99,7 @@ class _NamedNumber(NamedTuple):
 
 
 def mentions_loss(line: str) -> bool:
-    return _LOSS_WORD.search(line) is not None
+    return bool(_LOSS_WORD.search(line) or _LEELA_LINE.match(line))
 
 
 def flatten_multiline_reports(lines: Iterable[str]) -> Iterator[str]:
@@ -139,21 +146,16 @@ def parse_losses_from_line(line: str) -> LossReport | None:
         if not _is_inside_any(heading.start(), named_losses)
         for part in _read_parts(line, heading.end())
     ]
-    bracketed_parts = [
-        part
-        for loss in named_losses
-        if (bracket := _OPENING_BRACKET.match(line, loss.end))
-        for part in _read_parts(line, bracket.end())
-        if part.name != "entropy_loss"  # Beside a loss, the entropy is usually a diagnostic of the policy.
-    ]
+    guessed_parts = [part for loss in named_losses for part in _guess_parts_of_loss(line, loss)]
+    guessed_parts += _read_leela_parts(line)
     labels = list(_SPLIT_LABEL.finditer(line))
-    all_losses = [*named_losses, *listed_parts, *bracketed_parts]
+    all_losses = [*named_losses, *listed_parts, *guessed_parts]
     losses: dict[str, float] = {}
     guessed_names = set()
     for loss in all_losses:
         label = next((label for label in reversed(labels) if label.start() < loss.start), None)
         name = add_data_split_prefix(loss.name, detect_train_val_split(label[0]) if label else "")
-        is_guess = loss in bracketed_parts
+        is_guess = loss in guessed_parts
         if label and name != loss.name:
             # In `val loss 0.9, aux loss 0.2`, the label may belong to the first loss alone.
             is_guess |= _is_inside_any(label.start(), named_losses)
@@ -180,9 +182,26 @@ def _is_inside_any(position: int, losses: Iterable[_NamedNumber]) -> bool:
     return any(loss.start <= position < loss.end for loss in losses)
 
 
-def _read_parts(line: str, position: int) -> Iterator[_NamedNumber]:
+def _guess_parts_of_loss(line: str, loss: _NamedNumber) -> list[_NamedNumber]:
+    """Return the parts that directly follow a loss, with or without brackets."""
+    if bracket := _OPENING_BRACKET.match(line, loss.end):
+        # Beside a loss, the entropy is usually a diagnostic of the policy.
+        return [part for part in _read_parts(line, bracket.end()) if part.name != "entropy_loss"]
+    parts = list(_read_parts(line, loss.end, _ADJACENT_PART))
+    # Without a policy beside it, a value is usually the network's prediction.
+    has_policy = any(part.name in ("policy_loss", "actor_loss") for part in parts)
+    return parts if has_policy else []
+
+
+def _read_leela_parts(line: str) -> list[_NamedNumber]:
+    if not _LEELA_LINE.match(line):
+        return []
+    return [part._replace(name=f"{part.name}_loss") for part in _read_named_numbers(_LEELA_PART.finditer(line))]
+
+
+def _read_parts(line: str, position: int, pattern: re.Pattern[str] = _PART) -> Iterator[_NamedNumber]:
     """Yield the parts of a loss that are listed from `position` on, with names such as `policy_loss`."""
-    while match := _PART.match(line, position):
+    while match := pattern.match(line, position):
         position = match.end()
         if match["value"].isdecimal():
             continue  # A count, as in `losses: total 5`.

@@ -75,9 +75,37 @@ def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, flo
     assert any(word in line.lower() for word in loss_parser.LOSS_WORDS)
 
 
+@pytest.mark.parametrize(
+    ("line", "parts"),
+    [
+        ("step 10 loss 0.5 policy 0.3 value 0.2", {"policy_loss": 0.3, "value_loss": 0.2}),
+        ("Epoch 3 | loss=1.2 | value=0.3 | policy=0.9 | entropy=2.5", {"policy_loss": 0.9, "value_loss": 0.3}),
+        ("Epoch 1: Train Loss: 0.7, Policy: 0.5, Value: 0.2", {"policy_loss": 0.5, "value_loss": 0.2}),
+        ("Val Loss: 0.7 - policy: 0.5 - value: 0.2", {"val_policy_loss": 0.5, "val_value_loss": 0.2}),
+        ("{'loss': 0.5, 'actor': -0.3, 'critic': 0.8}", {"actor_loss": -0.3, "critic_loss": 0.8}),
+        (
+            "step 100, policy=4.5 mse=0.2 reg=0.1 total=5.4 (900 pos/s)",
+            {"policy_loss": 4.5, "mse_loss": 0.2, "total_loss": 5.4},
+        ),
+        ("loss 0.5 value 0.2", {}),
+        ("loss 0.5 accuracy: policy 0.3 value 0.2", {}),
+        ("loss 0.5 policy 31.5% value 60.5%", {}),
+        ("loss 0.5 policy 1.5 ms value 0.5 ms", {}),
+        ("loss 0.5 policy 3 value 2", {}),
+        ("policy_loss 0.5 policy 0.9", {}),
+    ],
+)
+def test_parts_without_the_word_loss_are_guesses(line: str, parts: dict[str, float]) -> None:
+    report = loss_parser.parse_losses_from_line(line)
+    assert report is not None
+    assert {name: report.losses[name] for name in report.guessed_names} == parts
+    assert len(report.losses) == len(parts) + line.lower().count("loss")
+    assert any(word in line.lower() for word in loss_parser.LOSS_WORDS)
+
+
 def test_other_metrics_beside_losses_never_become_losses() -> None:
     generator = random.Random(2)
-    other_names = ["policy entropy", "entropy", "value", "mean value", "total", "mse", "policy", "critic", "loss_time"]
+    other_names = ["policy entropy", "entropy", "value", "mean value", "total", "mse", "reg", "critic", "loss_time"]
     for _ in range(500):
         loss_names = generator.sample(["loss", "policy_loss", "value loss", "aux loss"], generator.randrange(3))
         names = [*loss_names, *generator.sample(other_names, 3)]
@@ -105,7 +133,8 @@ def test_other_metrics_beside_losses_never_become_losses() -> None:
         "virtual_loss=3 win/loss 1.5 loss_rate 0.4",
         "{'train_runtime': '1.5', 'train_loss': '0.7', 'epoch': '2'}",
         "policy 0.3 value 0.2",
-        "step 100, policy=2.1 mse=0.21 reg=0.1 total=3.05",
+        "step 100, policy=2.1 accuracy=0.4",
+        "loss_weight 0.5 policy 1.5 value 0.5",
         "loss_weight 0.5 (policy 1.5, value 0.5)",
         "loss weights: policy 1.5, value 0.5",
         "losses: total 5",
