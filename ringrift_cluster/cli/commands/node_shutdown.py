@@ -13,9 +13,10 @@ import click
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.admin import ShuttingDown
 from ringrift_cluster.protocol.quorum import (
     POLL_INTERVAL_S,
@@ -26,6 +27,11 @@ from ringrift_cluster.protocol.quorum import (
 )
 from ringrift_cluster.protocol.voters import Quorum
 
+#: How long each action waits for the other voters without a terminal, before it proceeds with a warning. A stop waits
+#: only for their next heartbeats, because the script may be stopping the whole cluster.
+SCRIPT_WAIT_S = {"stop": 2.0, "restart": 30.0}
+
+_ExplainObstacle = Callable[[str, Mapping[str, str]], str]
 NodeId = Annotated[
     str | None,
     Argument(help="The node ID. Default: the node at --api, after confirmation in a terminal.", names="node"),
@@ -43,13 +49,14 @@ def shut_down_node(
 ) -> None:
     """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given.
 
-    The command refuses to stop a voter that the quorum needs, unless that voter is the only one or you pass --force.
+    On a terminal, the command refuses to stop a voter that the quorum needs, unless that voter is the only one or you
+    pass --force. Without a terminal, the command warns and proceeds.
     """
     with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "stop")
         voter = _identify_voter(client, node_id)
         if voter and not force:
-            _require_quorum_without_voter(client, voter, "stop", _explain_why_shutdown_is_unsafe)
+            _check_quorum_without_voter(client, voter, "stop", _explain_why_shutdown_is_unsafe)
         stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
         call.emit(stopping, _format_shutdown_result)
 
@@ -57,13 +64,14 @@ def shut_down_node(
 def restart_node(call: CliContext, node_id: NodeId = None, reason: LogReason = "", force: Force = False) -> None:
     """Restart a node process without stopping its jobs. The node starts the release installed on its machine.
 
-    The command refuses to restart a voter that the quorum needs while another voter is down, unless you pass --force.
+    On a terminal, the command refuses to restart a voter that the quorum needs while another voter is down, unless you
+    pass --force. Without a terminal, the command waits up to 30 seconds for the other voters, then warns and proceeds.
     """
     with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "restart")
         voter = _identify_voter(client, node_id)
         if voter and not force:
-            _require_quorum_without_voter(client, voter, "restart", explain_why_restart_is_unsafe)
+            _check_quorum_without_voter(client, voter, "restart", explain_why_restart_is_unsafe)
         call.emit(client.restart(reason=reason, node_id=node_id), _format_shutdown_result)
 
 
@@ -99,10 +107,27 @@ def _explain_why_shutdown_is_unsafe(voter: str, states: Mapping[str, str]) -> st
     return explain_why_stop_is_unsafe([voter], states) if len(states) > 1 else ""
 
 
-def _require_quorum_without_voter(
-    client: Client, voter: str, action: str, explain_obstacle: Callable[[str, Mapping[str, str]], str]
-) -> None:
-    """Exit if the quorum needs the voter. Wait briefly, because another voter may be restarting."""
+def _has_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _check_quorum_without_voter(client: Client, voter: str, action: str, explain_obstacle: _ExplainObstacle) -> None:
+    """If the quorum needs the voter, exit on a terminal, and otherwise print a warning."""
+    if _has_terminal():
+        if obstacle := _wait_for_other_voters(client, voter, explain_obstacle, QUORUM_WAIT_S):
+            advice = "Start the other voters, or pass --force to give up the quorum."
+            raise fail(f"cannot {action} {voter}: {obstacle}. {advice}", EXIT_REFUSED)
+        return
+    try:
+        obstacle = _wait_for_other_voters(client, voter, explain_obstacle, SCRIPT_WAIT_S[action])
+    except ClientError as error:
+        obstacle = f"the other voters cannot be checked ({error})"
+    if obstacle:
+        print_warnings(f"the {action} of {voter} may leave the cluster without a quorum: {obstacle}")
+
+
+def _wait_for_other_voters(client: Client, voter: str, explain_obstacle: _ExplainObstacle, wait_s: float) -> str:
+    """Wait until the quorum does not need the voter. Return the obstacle that remains after `wait_s`, if any."""
     started_at = time.monotonic()
     with show_progress("checking the other voters"):
         while True:
@@ -112,13 +137,11 @@ def _require_quorum_without_voter(
             # A voter keeps replicating for some seconds after it has begun to stop.
             states |= {name: "" for name in _list_unhealthy_voters(client) if name in states}
             obstacle = explain_obstacle(voter, states) if voter in states else ""
-            if not obstacle or elapsed_s >= QUORUM_WAIT_S:
+            if not obstacle or elapsed_s >= wait_s:
                 break
             time.sleep(POLL_INTERVAL_S)  # The voters do not announce that they have caught up.
     # A cluster that still has no leader has no quorum to lose, and a restart may be its repair.
-    if obstacle and voters.leader_id is not None:
-        advice = "Start the other voters, or pass --force to give up the quorum."
-        raise fail(f"cannot {action} {voter}: {obstacle}. {advice}", EXIT_REFUSED)
+    return obstacle if voters.leader_id is not None else ""
 
 
 def _list_unhealthy_voters(client: Client) -> list[str]:
