@@ -29,6 +29,7 @@ class NewCommand(Struct, frozen=True, forbid_unknown_fields=True):
     needs: Needs = Needs()
     #: Maximum run time, not counting the time in the queue. Default: 7 days.
     timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9)] = DEFAULT_TIMEOUT_S
+    #: 1000 asks for the next free slot, and becomes 50 for the later commands of a batch. Other values are kept.
     priority: Priority = 50
 
 

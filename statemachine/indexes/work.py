@@ -13,7 +13,7 @@ from statemachine.indexes.groups import add_or_remove_group_member, add_or_remov
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.origins import get_item_origin, has_purpose
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
-from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, Work, WorkStatus
 from statemachine.types import Needs
 
 _OPEN = tuple(status for status in WorkStatus if status in OPEN_WORK)
@@ -52,6 +52,8 @@ class WorkIndexes(DeadlineQueue):
         self.classes: dict[str, dict[str, WorkGroup]] = {}
         #: The ID of the unfinished item that holds each unique name.
         self.unique: dict[str, str] = {}
+        #: The unfinished commands that have `URGENT_COMMAND_PRIORITY`.
+        self.urgent_commands: dict[str, int] = {}
         #: (finished_at_ms, work ID) of the permanently failed items of each (work type, config).
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The entries of `failed` whose failure has not been cleared. `run` reports a failed command itself.
@@ -155,6 +157,8 @@ class WorkIndexes(DeadlineQueue):
                 group.pending_pipeline_items += spec.work_type == "selfplay" and has_purpose(item, _SELFPLAY)
                 adjust_count(group.pending_by_requirements, (spec.template, spec.needs), 1)
         if was_open != is_open:
+            if item.command and spec.priority == URGENT_COMMAND_PRIORITY:
+                adjust_count(self.urgent_commands, key, 1 if is_open else -1)
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
                 self._update_unfinished_item_indexes(key, item, 1 if is_open else -1)
             if was_open:

@@ -89,6 +89,8 @@ class Reproduces(Struct, frozen=True, gc=False):
 COMMAND_WORK_TYPE = "command"
 #: The template of such an item is named after the item. No setting can have that name, because it contains a space.
 COMMAND_TEMPLATE_PREFIX = "command "
+#: The priority with which a command asks for the next free slot. The cluster lowers it for the commands of a batch.
+URGENT_COMMAND_PRIORITY = 1000
 
 
 class CommandLine(Struct, frozen=True, gc=False):

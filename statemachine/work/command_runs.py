@@ -13,11 +13,25 @@ from msgspec.structs import replace
 
 from statemachine.commands.work import AddWork, CancelWork, RunCommand
 from statemachine.errors import Code, Refused
-from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, COMMAND_WORK_TYPE, CommandLine, WorkStatus
+from statemachine.feature_levels import COMMAND_BATCHES
+from statemachine.schema.work import (
+    COMMAND_TEMPLATE_PREFIX,
+    COMMAND_WORK_TYPE,
+    URGENT_COMMAND_PRIORITY,
+    CommandLine,
+    WorkStatus,
+)
 from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import add_work_item, cancel_work_item
+
+#: The priority of the later commands of a batch, which is the default of all work items.
+BATCH_PRIORITY = 50
+#: An urgent command that was queued or started within this time marks the next command as part of a batch. After this
+#: time, another urgent command is admitted, so that a long command does not take the precedence away for days.
+BATCH_INTERVAL_MS = 600_000
+MAX_URGENT_COMMANDS = 2
 
 _RESTORE_REASON = "the command may have run before the cluster was restored; retry it if it has not"
 
@@ -38,10 +52,11 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
             raise Refused(
                 Code.CONFLICT, f"work item {cmd.work!r} already exists with another command; choose another ID"
             )
+    priority = choose_command_priority(txn.state, cmd) if txn.cluster.supports(COMMAND_BATCHES) else cmd.priority
     spec = AddWork(
         work=cmd.work,
         work_type=COMMAND_WORK_TYPE,
-        priority=cmd.priority,
+        priority=priority,
         template=COMMAND_TEMPLATE_PREFIX + cmd.work,
         needs=cmd.needs,
         max_attempts=1,
@@ -49,6 +64,29 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
         at_ms=cmd.at_ms,
     )
     return add_work_item(txn, spec, command=command)
+
+
+def choose_command_priority(state: State, cmd: RunCommand) -> int:
+    """Return the priority with which a command is queued. A batch of urgent commands would starve training."""
+    existing = state.work.get(cmd.work)
+    if existing is not None:
+        # The queue, and the release of the client with its default, may have changed since the first request.
+        return existing.spec.priority
+    if cmd.priority == URGENT_COMMAND_PRIORITY and _is_batch_in_progress(state):
+        return BATCH_PRIORITY
+    return cmd.priority
+
+
+def _is_batch_in_progress(state: State) -> bool:
+    if len(state.index.urgent_commands) >= MAX_URGENT_COMMANDS:
+        return True
+    for name in state.index.urgent_commands:
+        item = state.work[name]
+        job = state.jobs.get(item.job)
+        since_ms = item.ready_at_ms if job is None else job.granted_at_ms
+        if state.now_ms - since_ms < BATCH_INTERVAL_MS:
+            return True
+    return False
 
 
 def cancel_unstarted_commands_after_restore(txn: Txn) -> None:

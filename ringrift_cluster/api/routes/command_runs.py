@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from fastapi import APIRouter
 from msgspec.structs import replace
 
@@ -17,10 +19,12 @@ from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, Qu
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.work import RunCommand
 from statemachine.errors import Code
+from statemachine.feature_levels import COMMAND_BATCHES
 from statemachine.replica import Consistency
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
+from statemachine.work.command_runs import choose_command_priority
 from statemachine.work.project_versions import describe_build_job_waits_for
 
 router = APIRouter(tags=["work"], route_class=ApiRoute)
@@ -42,9 +46,6 @@ async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedComman
         raise Problem(Code.INVALID, problem)
     await _require_known_names(call, body)
     work_id = choose_resource_id(call, body.work_id, "run")
-    # The priority that `run` sends depends on its release, which may have changed since the first request.
-    state = call.services.replica.live_state()
-    earlier_item = state.work.get(work_id) if state is not None else None
     command = RunCommand(
         work=work_id,
         argv=body.argv,
@@ -52,9 +53,14 @@ async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedComman
         env=body.env,
         project=body.project,
         needs=body.needs,
-        priority=earlier_item.spec.priority if earlier_item is not None else body.priority,
+        priority=body.priority,
         at_ms=call.services.wall_ms(),
     )
+    state = call.services.replica.live_state()
+    if state is not None and not state.cluster.supports(COMMAND_BATCHES):
+        # The state machine does not choose the priority yet. Here, simultaneous requests do not see each other.
+        priority = await read_state(call, partial(choose_command_priority, cmd=command))
+        command = replace(command, priority=priority)
     outcome = await commit_command(call, command)
     return QueuedCommand(command.work, bool(outcome.result.get("repeat")))
 

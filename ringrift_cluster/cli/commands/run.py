@@ -33,14 +33,13 @@ from ringrift_cluster.cli.render.unit_values import format_unit_value
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.decoding import describe_error
-from statemachine.schema.work import OPEN_WORK, WorkStatus
+from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
 from statemachine.types import Needs
 
 #: The command reached `--timeout`. The program `timeout` uses the same code.
 EXIT_TIMED_OUT = 124
 #: The cluster did not run the command to its end, or its outcome or output is unknown. `docker run` uses the same code.
 EXIT_NOT_RUN = 125
-MAX_PRIORITY = 1000
 POLL_INTERVAL_S = 0.2
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
@@ -64,13 +63,13 @@ def run_command(
     ] = None,
     detach: Annotated[bool, Option("--detach", "-d", help="Print the ID and return without waiting.")] = False,
     priority: Annotated[
-        int,
+        int | None,
         Option(
-            help="By default, the command gets the next free slot. With 50, it queues like batch work.",
+            help="By default, a single command gets the next free slot, and the rest of a batch has priority 50.",
             min=0,
-            max=MAX_PRIORITY,
+            max=URGENT_COMMAND_PRIORITY,
         ),
-    ] = MAX_PRIORITY,
+    ] = None,
     work_id: Annotated[
         str, Option("--id", help="ID of the work item. Repeating the command with this ID does not run it again.")
     ] = "",
@@ -89,7 +88,7 @@ def run_command(
         env=dict(parse_name_value_pair(text, "--env") for text in env or ()),
         needs=_combine_requirements(needs, node, gpus),
         timeout_seconds=parse_duration_seconds(timeout, "--timeout"),
-        priority=priority,
+        priority=_choose_requested_priority(priority),
     )
     _validate_request(request)
     _print_limits(request, has_timeout=timeout != "7d")
@@ -111,6 +110,11 @@ def run_command(
 
 # Everything after the program's name belongs to the program, even without `--`.
 app = Command("run", run_command, context_settings={"allow_interspersed_args": False})
+
+
+def _choose_requested_priority(option: int | None) -> int:
+    """Return the priority of the request. An explicit priority stays below the value that the cluster may lower."""
+    return URGENT_COMMAND_PRIORITY if option is None else min(option, URGENT_COMMAND_PRIORITY - 1)
 
 
 def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:

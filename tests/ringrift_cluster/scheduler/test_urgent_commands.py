@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.cli.commands.run import MAX_PRIORITY
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork, RunCommand
+from statemachine.schema.work import URGENT_COMMAND_PRIORITY
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs, PeerFacts
 from tests.support.fleet import Fleet
@@ -35,7 +35,7 @@ def list_placed_items(fleet: Fleet) -> list[str]:
 
 @pytest.mark.parametrize("work_type", ["selfplay", "training", "evaluation"])
 @pytest.mark.parametrize(("slots", "priority", "expected"), [
-    (1, MAX_PRIORITY, ["command"]), (2, MAX_PRIORITY, ["command", "stage"]), (1, 50, ["stage"]),
+    (1, URGENT_COMMAND_PRIORITY, ["command"]), (2, URGENT_COMMAND_PRIORITY, ["command", "stage"]), (1, 50, ["stage"]),
 ])  # fmt: skip
 def test_a_command_precedes_older_work(work_type: str, slots: int, priority: int, expected: list[str]) -> None:
     fleet = build_fleet(slots)
@@ -49,7 +49,7 @@ def test_smaller_jobs_do_not_overtake_a_command_that_needs_several_slots() -> No
     queue_stage(fleet, "running", "selfplay")
     assert list_placed_items(fleet) == ["running"]
     queue_stage(fleet, "small", "selfplay")
-    fleet.apply(RunCommand("command", ("true",), 60_000, needs=Needs(cpu_slots=2), priority=MAX_PRIORITY))
+    fleet.apply(RunCommand("command", ("true",), 60_000, needs=Needs(cpu_slots=2), priority=URGENT_COMMAND_PRIORITY))
     assert list_placed_items(fleet) == []
     fleet.apply(CancelWork("command"))
     assert list_placed_items(fleet) == ["small"]
@@ -58,6 +58,14 @@ def test_smaller_jobs_do_not_overtake_a_command_that_needs_several_slots() -> No
 def test_a_command_that_no_node_can_run_blocks_nothing() -> None:
     fleet = build_fleet(2)
     queue_stage(fleet, "stage", "training")
-    fleet.apply(RunCommand("impossible", ("true",), 60_000, needs=Needs(gpus=1), priority=MAX_PRIORITY))
-    fleet.apply(RunCommand("command", ("true",), 60_000, priority=MAX_PRIORITY))
+    fleet.apply(RunCommand("impossible", ("true",), 60_000, needs=Needs(gpus=1), priority=URGENT_COMMAND_PRIORITY))
+    fleet.apply(RunCommand("command", ("true",), 60_000, priority=999))
     assert list_placed_items(fleet) == ["command", "stage"]
+
+
+@pytest.mark.parametrize(("priority", "second_item"), [(URGENT_COMMAND_PRIORITY, "stage"), (999, "run-1")])
+def test_a_batch_precedes_training_only_with_an_explicit_priority(priority: int, second_item: str) -> None:
+    fleet = build_fleet(2)
+    fleet.apply(*(RunCommand(f"run-{number}", ("true",), 60_000, priority=priority) for number in range(10)))
+    queue_stage(fleet, "stage", "training")
+    assert list_placed_items(fleet) == ["run-0", second_item]

@@ -136,6 +136,9 @@ REVERTS = {
     "command-runs-twice": Revert(
         Rule.RETRIES, jobs.stop_running_command, {"statemachine.jobs.retries._has_command_ended": lambda *_: False}
     ),
+    "commands-starve-training": Revert(
+        Rule.PACING, jobs.train_during_batch_of_commands, {"statemachine.work.command_runs.COMMAND_BATCHES": NEVER}
+    ),
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         training.switch_off_holder_of_newest_state,

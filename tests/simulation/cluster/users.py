@@ -6,7 +6,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.commands.run import MAX_PRIORITY
 from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
 from statemachine import queries
 from statemachine.commands import Command
@@ -19,7 +18,7 @@ from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.plans import OneSidedSprt, StartPlan2
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.work import AddWork, CancelWork, DismissFailures, RetryWork, RunCommand
-from statemachine.schema.work import OPEN_WORK
+from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY
 from statemachine.settings import Machine
 from statemachine.types import Format, Needs
 from tests.simulation.cluster.cloud import OFFERED_GIB
@@ -130,10 +129,13 @@ class Users:
         self._send(AddWork(name, "report", template="run", needs=needs, ttl_ms=3 * HOUR_MS))
 
     def _run_command(self) -> None:
-        """Run a command, and sometimes stop its job, as a preemption would."""
+        """Run a command or a batch, and sometimes stop the first job, as a preemption would."""
         serial = self._world.next_serial()
         name = f"run-{serial}"
-        self._send(RunCommand(name, ("true",), HOUR_MS, priority=MAX_PRIORITY if serial % 2 else 50))
+        self._send(RunCommand(name, ("true",), HOUR_MS, priority=URGENT_COMMAND_PRIORITY if serial % 2 else 50))
+        if serial % 3 == 0:
+            for number in range(3):
+                self._send(RunCommand(f"{name}-{number}", ("true",), HOUR_MS, priority=URGENT_COMMAND_PRIORITY))
         if self._rng.random() < 0.3:
             self._world.schedule(3, partial(self._stop_job_of_item, name))
 

@@ -11,7 +11,7 @@ from statemachine import queries
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RetryWork, RunCommand
 from statemachine.errors import Code
-from statemachine.feature_levels import OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import COMMAND_BATCHES, OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
 from statemachine.queries import is_result_optional
 from statemachine.schema.work import Work, WorkStatus
@@ -19,6 +19,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Needs, VoterInfo
+from statemachine.work.command_runs import BATCH_INTERVAL_MS
 from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,
@@ -64,6 +65,44 @@ def test_a_command_needs_no_setting_and_leaves_nothing_behind():
     assert not cluster.state.pinned_templates
     assert not cluster.state.totals
     assert not cluster.state.paces
+
+
+def queue_and_get_priority(cluster: StateMachineCluster, work: str, priority: int = 1000) -> int:
+    cluster.apply_steps(run_command(work, priority=priority))
+    return cluster.state.work[work].spec.priority
+
+
+@pytest.mark.parametrize(("level", "later_priority"), [(COMMAND_BATCHES - 1, 1000), (COMMAND_BATCHES, 50)])
+def test_one_command_of_a_batch_is_urgent_at_a_time(level: int, later_priority: int):
+    cluster = given(join_node("a"), level=level)
+    assert queue_and_get_priority(cluster, "first") == 1000
+    assert queue_and_get_priority(cluster, "second") == later_priority
+    assert queue_and_get_priority(cluster, "explicit", 999) == 999
+    cluster.apply_steps(assign_work("first", "a"), start_job("first"))
+    cluster = cluster.copy_via_snapshot()
+    assert queue_and_get_priority(cluster, "third") == later_priority
+    cluster.apply_steps(complete_job("first", counts={}))
+    assert cluster.apply_steps(run_command("second", priority=1000))["repeat"]
+    assert queue_and_get_priority(cluster, "single") == 1000
+
+
+def test_a_long_wait_admits_one_more_urgent_command():
+    cluster = given()
+    priorities = []
+    for name in ("first", "second", "third"):
+        priorities.append(queue_and_get_priority(cluster, name))
+        cluster.advance_time(BATCH_INTERVAL_MS)
+    assert priorities == [1000, 1000, 50]
+
+
+def test_the_interval_of_a_batch_begins_again_when_its_urgent_command_starts():
+    cluster = given(run_command("first", priority=1000))
+    cluster.advance_time(BATCH_INTERVAL_MS)
+    cluster.apply_steps(join_node("a"), assign_work("first", "a"), start_job("first"))
+    assert queue_and_get_priority(cluster, "second") == 50
+    cluster.advance_time(BATCH_INTERVAL_MS, beating=["a"])
+    assert cluster.status("first") == "running"
+    assert queue_and_get_priority(cluster, "single") == 1000
 
 
 def test_repeating_a_request_queues_nothing_and_other_content_is_refused():

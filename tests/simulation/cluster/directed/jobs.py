@@ -8,6 +8,7 @@ from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_aler
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.schema.jobs import Job
+from statemachine.schema.work import URGENT_COMMAND_PRIORITY
 from statemachine.types import Needs
 from statemachine.work.shared_memory import SHARED_MEMORY
 from tests.simulation.cluster.directed.runner import DirectedRun
@@ -29,6 +30,17 @@ def stop_running_command(run: DirectedRun) -> None:
     job = run.wait_for_running_job("command")
     run.send(StopJob(job.job, job.fence, REASON))
     run.wait_until(lambda: run.state.work[job.work].finished_at_ms)
+
+
+def train_during_batch_of_commands(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.add_config()
+    run.wait_for_champion()
+    for number in range(40):
+        run.send(RunCommand(f"run-{number}", ("true",), HOUR_MS, needs=Needs(gpus=1), priority=URGENT_COMMAND_PRIORITY))
+    run.wait_for_running_job("command")
+    run.wait_for_running_job("training")
+    assert run.state.work["run-39"].status == "pending", "training has waited for the whole batch"
 
 
 def exhaust_shared_memory(run: DirectedRun) -> None:
