@@ -13,6 +13,7 @@ from executors.engines.learner_parameters import (
     find_program,
 )
 from executors.engines.names import parse_engine, parse_engine_list
+from statemachine.accounting.speeds import AUTO
 from statemachine.evaluation.equal_time import EQUAL_TIME
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -32,6 +33,8 @@ def normalize_values(argv: tuple[str, ...], params: Mapping[str, str]) -> dict[s
 def describe_invalid_value(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Describe the first of `params` that a template's built-in program would refuse, or return an empty string."""
     for name, parameter in find_declared_parameters(argv).items():
+        if name == "games" and params.get(name) == AUTO:
+            continue  # The cluster replaces this value with a number before the program starts.
         if name in params and (reason := _explain_refusal(argv, parameter, params[name])):
             return f"{name} cannot be {params[name]!r}; {reason}"
     return ""

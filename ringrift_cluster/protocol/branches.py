@@ -65,6 +65,8 @@ class PopulationStarted(Struct, frozen=True):
     #: True if the population already existed, so nothing was started.
     repeat: bool
     index: int
+    #: Advice about the request, such as a parameter that has no effect.
+    warnings: list[str] = []
 
 
 class BranchesStarted(Struct, frozen=True):
@@ -81,6 +83,8 @@ class BranchesStarted(Struct, frozen=True):
     #: True if the branch already existed, so nothing was started.
     repeat: bool
     index: int
+    #: Advice about the request, such as a parameter that has no effect.
+    warnings: list[str] = []
 
 
 class BranchChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -43,6 +43,8 @@ class TournamentStarted(Struct, frozen=True):
     index: int
     #: The conditions of all games. Null if the tournament started below feature level 5.
     conditions: PlayingConditions | None = None
+    #: Advice about the request, such as a parameter that has no effect.
+    warnings: list[str] = []
 
 
 class MatchView(Struct, frozen=True):

@@ -47,8 +47,6 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     body = replace(body, changes=learner_values.complete_values(ConfigParameters(state, config), values_by_path))
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
-    branch_parameters = ConfigParameters(state, build_branch_config(body.parent, parent_json, changes))
-    learner_values.check_values_take_effect(branch_parameters, paths_by_name)
     is_new = f"{body.parent}.{body.name}" not in state.branches
     from_scratch = changes_model_architecture(changes)
     # The parent's setting may no longer describe its network. The control runs get that network, and the branch
@@ -84,6 +82,14 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     )
 
 
+def list_branch_warnings(state: State, spec: BranchSpec, changes: Mapping[str, Any]) -> list[str]:
+    """Return a warning for each requested change that has no effect in a branch."""
+    parent_config = _require_parent_config(state, spec.parent)
+    paths_by_name = _find_paths_of_names(state, parent_config, changes)
+    config = build_branch_config(spec.parent, state.settings[f"config/{spec.parent}"].value, spec.changes)
+    return learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
+
+
 def _require_parent_config(state: State, parent: str) -> GameConfig:
     config = state.config(parent)
     if (branch := state.branches.get(parent)) is not None:
@@ -115,7 +121,6 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
     config = _require_parent_config(state, body.parent)
     paths_by_name = _find_paths_of_names(state, config, body.vary)
     body = replace(body, vary={paths_by_name[name]: text for name, text in body.vary.items()})
-    learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
     if changes_model_architecture(body.vary):
         raise Problem(
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"

@@ -21,7 +21,6 @@ from statemachine.schema.conditions import Conditions
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.templates import Template
 from statemachine.state import State
 
 _NAME_THE_PLAYERS = "name the players instead"
@@ -40,7 +39,7 @@ _ADVICE_FOR_RESERVED_PARAMS = {
 def build_condition_overrides(
     state: State, config: GameConfig, players: tuple[str, ...], body: NewPlan
 ) -> ConditionOverrides:
-    """Return the conditions that a request gives for its test. Raises Problem if they would have no effect."""
+    """Return the conditions that a request gives for its test. Raises Problem if they are invalid."""
     stage = select_stage_for_players(config, players)
     template_name = stage.template
     params = {name: param_to_string(value) for name, value in (body.params or {}).items()}
@@ -51,8 +50,6 @@ def build_condition_overrides(
         params = normalize_values(template.argv, params)
         if error := describe_invalid_value(template.argv, params):
             raise Problem(Code.INVALID, f"the parameter {error}")
-        default_engine = (template.defaults | stage.params).get(MATCH_ENGINE.name, "")
-        _require_a_player_to_read_values(template, params, players, default_engine)
     if not body.referee:
         return ConditionOverrides(params)
     if are_players_run_by_play_stage(players):
@@ -65,21 +62,27 @@ def build_condition_overrides(
     raise Problem(Code.INVALID, f"cannot use the referee of version {body.referee!r}, because {problem}; omit it")
 
 
-def _require_a_player_to_read_values(
-    template: Template, params: Mapping[str, str], players: tuple[str, ...], default_engine: str
-) -> None:
-    """Raise Problem if a parameter of the built-in evaluation applies only to an engine that no player uses."""
+def list_unread_value_warnings(
+    state: State, config: GameConfig, players: tuple[str, ...], params: Mapping[str, str]
+) -> list[str]:
+    """Return a warning for each parameter of the built-in evaluation that the engine of no player reads."""
+    stage = select_stage_for_players(config, players)
+    template = state.template(stage.template)
+    if template is None:
+        return []
+    default_engine = (template.defaults | stage.params).get(MATCH_ENGINE.name, "")
     engine_lists = (version_players.extract_search_settings(player) or default_engine for player in players)
     engines = {engine.strip().partition(":")[0] for text in engine_lists for engine in text.split(",")}
     declarations = find_declared_parameters(template.argv)
-    for name in params.keys() & declarations.keys():
+    warnings = []
+    for name in sorted(params.keys() & declarations.keys()):
         engine = declarations[name].engine
         if engine and default_engine and engine not in engines:
-            raise Problem(
-                Code.INVALID,
-                f"{name} would have no effect: it applies only to the engine {engine}, which no player uses; "
-                f"omit it, or name a player such as champion@{engine}",
+            warnings.append(
+                f"{name} has no effect: it applies only to the engine {engine}, which no player uses; "
+                f"omit it, or name a player such as champion@{engine}"
             )
+    return warnings
 
 
 def require_program_to_receive_parameter(state: State, template_name: str, name: str) -> None:

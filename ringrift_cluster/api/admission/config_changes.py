@@ -95,11 +95,11 @@ def prepare_change(state: State, body: ConfigChange) -> PreparedChange:
     setting = require_config_setting(state, key)
     if not body.values and not body.clear_overrides:
         raise Problem(Code.INVALID, "no value is given; specify a name and its new value, such as epochs=5")
-    if body.clear_overrides and not state.cluster.supports(CONFIG_CONTROLS):
-        requirement = format_feature_level_requirement(CONFIG_CONTROLS, state.cluster.feature_level)
-        raise Problem(Code.INVALID, f"clear_overrides {requirement}")
     limits, values = config_limits.split_limits_from_values(body.values)
     edit = _edit_config(state, key, decode_config(key, setting.value), values)
+    if body.clear_overrides and not state.cluster.supports(CONFIG_CONTROLS):
+        requirement = format_feature_level_requirement(CONFIG_CONTROLS, state.cluster.feature_level)
+        edit.warnings.append(f"no overrides are stored, because storing them {requirement}")
     version = setting.version if body.expected_version < 0 else body.expected_version
     overrides = None
     if body.clear_overrides:

@@ -14,8 +14,6 @@ from executors.engines.learner_parameters import (
 from executors.engines.names import BASELINES, ENGINES
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.protocol.base import param_to_string
-from ringrift_cluster.protocol.problems import Problem
-from statemachine.errors import Code
 
 _GATE_ENGINE_PATH = "gate.stage.params.engine"
 _SELFPLAY_PARAMS = "selfplay.stage.params"
@@ -54,10 +52,7 @@ def _derive_considered_value(parameters: ConfigParameters, values: Mapping[str, 
 
 
 def check_values_take_effect(changed: ConfigParameters, paths_by_name: Mapping[str, str]) -> list[str]:
-    """Return a warning for each value that the engine of its stage does not read. `changed` has the new values.
-
-    Raises Problem if such a value was given by its bare name, because the user then probably means something else.
-    """
+    """Return a warning for each value that the engine of its stage does not read. `changed` has the new values."""
     warnings = []
     for name, path in paths_by_name.items():
         declaration = changed.find_declaration(path)
@@ -69,12 +64,6 @@ def check_values_take_effect(changed: ConfigParameters, paths_by_name: Mapping[s
             continue
         qualified_name = f"{stage}.{path.rpartition('.')[2]}"
         problem = f"{qualified_name} applies only to the engine {declaration.engine}, but {stage}.engine is {engine}"
-        if "." in name:
-            warnings.append(problem)
-            continue
         advice = ". To vary the games of self-play, raise selfplay.opening_plies" if name == TEMPERATURE.name else ""
-        raise Problem(
-            Code.INVALID,
-            f"{name} would have no effect: {problem}; write {qualified_name} to set it anyway{advice}",
-        )
+        warnings.append(problem + advice)
     return warnings

@@ -11,7 +11,11 @@ from msgspec import Struct, structs
 
 from executors.engines.version_players import extract_build_digest_prefix
 from executors.text.suggestions import find_similar_names, similar_ids_hint
-from ringrift_cluster.api.admission.conditions import build_condition_overrides, build_conditions_view
+from ringrift_cluster.api.admission.conditions import (
+    build_condition_overrides,
+    build_conditions_view,
+    list_unread_value_warnings,
+)
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
@@ -62,13 +66,16 @@ async def start_tournament_or_abtest(
     games: int,
     sprt: OneSidedSprt | None = None,
     **extra_fields: int,
-) -> tuple[StartPlan, Outcome]:
-    """Start a match plan for the players named in `words`. `extra_fields` are passed on to StartPlan."""
+) -> tuple[StartPlan, Outcome, list[str]]:
+    """Start a match plan for the players named in `words`, and return its command, outcome and warnings.
+
+    `extra_fields` are passed on to StartPlan.
+    """
     plan = choose_resource_id(call, name, "plan")
     if len(words) > MAX_PLAYERS:
         raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
-    def build_start_command(state: State) -> StartPlan:
+    def build_start_command(state: State) -> tuple[StartPlan, list[str]]:
         roster = PlayerNameResolver(state, body.key)
         players = roster.resolve_player_names(words)
         if not 2 <= len(players) <= MAX_PLAYERS:
@@ -82,12 +89,16 @@ async def start_tournament_or_abtest(
         participants, note = tuple(players), body.description
         spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **extra_fields)
         if body.params or body.referee:
-            overrides = build_condition_overrides(state, roster.require_config(), participants, body)
-            return StartPlan3(**structs.asdict(spec), sprt=sprt, options=roster.options, overrides=overrides)
-        return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options) if sprt or roster.options else spec
+            config = roster.require_config()
+            overrides = build_condition_overrides(state, config, participants, body)
+            warnings = list_unread_value_warnings(state, config, participants, overrides.params)
+            return StartPlan3(**structs.asdict(spec), sprt=sprt, options=roster.options, overrides=overrides), warnings
+        if sprt or roster.options:
+            return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options), []
+        return spec, []
 
-    command = await read_state(call, build_start_command)
-    return command, await commit_command(call, command)
+    command, warnings = await read_state(call, build_start_command)
+    return command, await commit_command(call, command), warnings
 
 
 def find_tournament_or_abtest(state: State, name: str, *, tests: bool) -> Plan:

@@ -189,12 +189,15 @@ async def raise_feature_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
     """Raise the feature level to enable newer commands.
 
     The level can be raised by only one step at a time and cannot be lowered. Nodes whose release does not support the
-    new level become read-only immediately.
+    new level become read-only immediately. A request for a level that the cluster has already reached succeeds and
+    changes nothing. `result` is the cluster's level.
 
     A level that this node's release does not support is rejected, because it would make every node read-only.
     """
     current_level = await read_state(call, lambda state: state.cluster.feature_level)
-    if body.level not in (current_level, current_level + 1):
+    if body.level < current_level:
+        return Outcome(current_level, call.services.replica.status().applied)
+    if body.level > current_level + 1:
         message = (
             f"cannot set feature level {body.level}: "
             f"the current level is {current_level} and the next is {current_level + 1}"

@@ -7,7 +7,7 @@ import asyncio
 from fastapi import APIRouter
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command
+from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command, list_branch_warnings
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
@@ -157,6 +157,7 @@ async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesSt
     settings is also started. Repeating the same request has no effect.
     """
     specs = await read_state(call, lambda state: build_branch_specs(state, body), LINEARIZABLE_VIEW)
+    warnings = await read_state(call, lambda state: list_branch_warnings(state, specs[0], body.changes))
     outcome = await commit_command(call, StartBranches(specs))
     running = await read_state(call, lambda state: _count_enabled_configs(state, body.parent))
     return BranchesStarted(
@@ -164,6 +165,7 @@ async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesSt
         controls=[spec.branch for spec in specs if spec.control],
         gpu_hours=body.gpu_hours,
         sharing=running,
+        warnings=warnings,
         repeat="repeat" in outcome.result,
         index=outcome.index,
     )
@@ -178,9 +180,11 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
     strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
     """
     command = await read_state(call, lambda state: build_population_command(state, body), LINEARIZABLE_VIEW)
+    warnings = await read_state(call, lambda state: list_branch_warnings(state, command.members[0], body.vary))
     outcome = await commit_command(call, command)
     return PopulationStarted(
         population=command.population,
+        warnings=warnings,
         members={
             member.branch: population_history.format_varied_settings(command.vary, member.changes)
             for member in command.members

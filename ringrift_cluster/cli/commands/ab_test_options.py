@@ -14,6 +14,7 @@ from ringrift_cluster.cli.commands.projects.git_players import upload_git_player
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.sprt import SprtBounds
 
@@ -91,7 +92,9 @@ def submit_ab_test(call: CliContext, config: str, player_a: str, player_b: str, 
         referee=options.referee or UNSET,
         priority=options.priority,
     )
-    return call.client.abtest_start(request)
+    test = call.client.abtest_start(request)
+    print_warnings(*test.warnings)
+    return test
 
 
 def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:

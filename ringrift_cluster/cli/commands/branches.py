@@ -19,6 +19,7 @@ from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Lim
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
 from ringrift_cluster.client import Client, ClientError
@@ -98,6 +99,7 @@ def start_experiment_branch(
     unit_values = _fetch_overridden_unit_values(call.client, result.branches[0], overrides)
     call.emit(result, lambda _: _format_branch_start_message(result, config, name, unit_values))
     warn_about_unit_values(unit_values)
+    print_warnings(*result.warnings)
 
 
 def _fetch_overridden_unit_values(client: Client, branch: str, overrides: dict[str, str]) -> list[UnitValue]:
@@ -161,9 +163,9 @@ def start_population_training(
     """
     ranges = dict(parse_name_value_pair(text, "--vary") for text in vary)
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
-    call.emit(
-        call.client.population_start(request), lambda result: _format_population_start_message(result, config, name)
-    )
+    result = call.client.population_start(request)
+    call.emit(result, lambda _: _format_population_start_message(result, config, name))
+    print_warnings(*result.warnings)
 
 
 def _format_population_start_message(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:

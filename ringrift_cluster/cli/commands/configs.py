@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated
 
@@ -98,6 +99,8 @@ def print_config_value(
         raise fail(f"{name!r} is ambiguous in {config}; specify one of {candidates}.", EXIT_USAGE)
     entry = parameters[paths[0]]
     text = entry.automatic_text or entry.scheduled_text or entry.first_model_text or entry.text
+    if entry.path == "selfplay.stock" and not sys.stdout.isatty():
+        text = entry.text  # An automatic stock is described in words, but a script expects a number.
     call.emit(entry, lambda _: [text])
 
 

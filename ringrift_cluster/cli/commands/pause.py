@@ -17,7 +17,7 @@ from ringrift_cluster.cli.render.configs import (
     format_pause,
     warn_about_assigned_units,
 )
-from ringrift_cluster.cli.render.output import make_outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer, print_warnings
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
 from statemachine.feature_levels import CONFIG_CONTROLS
 
@@ -51,14 +51,12 @@ def pause_config(
     if not limits:
         call.emit(call.client.config_pause(config, reason, by=by), _format_pause)
         return
-    if any(amount.strip() == "0" for amount in limits.values()):
-        raise fail(
-            "a limit cannot be 0; omit the option to pause now, or specify `none` to remove the limit.", EXIT_USAGE
-        )
     if reason:
         raise fail("--reason applies only to an immediate pause; a limit is recorded as its own reason.", EXIT_USAGE)
     result = call.client.config_set(config, limits, by=by)
     call.emit(result, _format_new_limits)
+    if any(amount.strip() == "0" for amount in limits.values()):
+        print_warnings(f"0 removes the limit and does not pause; to pause now, run `ringrift-node pause {config}`")
     warn_about_assigned_units(result, limits)
 
 

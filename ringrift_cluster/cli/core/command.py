@@ -15,7 +15,7 @@ import click
 from click.core import ParameterSource
 
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.cli.core.parameters import Argument, build_click_parameter
+from ringrift_cluster.cli.core.parameters import Argument, Option, build_click_parameter
 
 if TYPE_CHECKING:
     from ringrift_cluster.node.extension import Extension
@@ -158,7 +158,8 @@ class Command(click.Command):
             if is_config and "call" in arguments and arguments[name] and isinstance(arguments[name], str):
                 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
 
-                arguments[name] = replace_project_with_config(arguments["call"], arguments[name])
+                is_option = any(isinstance(declaration, Option) for declaration in declarations)
+                arguments[name] = replace_project_with_config(arguments["call"], arguments[name], is_option=is_option)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Re-enable garbage collection now that the command's module is imported, and run the command."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from ringrift_cluster.cli.core.config_inference import list_root_configs
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.projects import ProjectView
 
@@ -36,10 +36,11 @@ def looks_like_path(text: str) -> bool:
     return text.startswith((".", "/", "~")) or text.endswith("/")
 
 
-def replace_project_with_config(call: CliContext, text: str) -> str:
+def replace_project_with_config(call: CliContext, text: str, *, is_option: bool = False) -> str:
     """Return the only config of the project that `text` names, and any other text as it is.
 
     A config takes precedence over a project with the same name. Exits if the project has several configs, or none.
+    An option then gets only a warning, because a filter or a work item may name a config that has no settings.
     """
     try:
         # The command itself reports a cluster that is unavailable, after it has checked its other arguments.
@@ -54,6 +55,10 @@ def replace_project_with_config(call: CliContext, text: str) -> str:
     configs = list_project_configs(call.client, project)
     if len(configs) != 1:
         advice = f"name one of its configs: {', '.join(configs)}" if configs else "it has no config"
-        raise fail(f"{text} is a project, but this command expects a config; {advice}.", EXIT_USAGE)
+        problem = f"{text} is a project, but this command expects a config; {advice}"
+        if not is_option:
+            raise fail(f"{problem}.", EXIT_USAGE)
+        print_warnings(problem)
+        return text
     print_text(f"ringrift-node: using {configs[0]}, the config of project {project.name}", err=True)
     return configs[0]

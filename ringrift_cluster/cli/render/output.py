@@ -33,6 +33,12 @@ def format_start_command_result(name: str, status: str, details: str, show: str)
     yield f"ringrift-node {show}"
 
 
+def print_warnings(*warnings: str) -> None:
+    """Print warnings on stderr, so that the output that a script reads stays the same."""
+    for warning in warnings:
+        print_text(f"ringrift-node: warning: {warning}", err=True)
+
+
 def make_outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:
     """Return a renderer that confirms a write with a message."""
     return lambda _: [message]

@@ -21,6 +21,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
@@ -168,8 +169,10 @@ def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> 
             other_values[name] = text  # The cluster refuses an invalid value with its range.
             continue
         size = int(parameter.normalize(text))
-        if all_sizes.setdefault(parameter.name, size) != size:
-            raise fail(f"{parameter.name} is given twice, with different values; specify it once.", EXIT_USAGE)
+        earlier_size = all_sizes.get(parameter.name, size)
+        if earlier_size != size:
+            print_warnings(f"{parameter.name} is given twice; {name}={text} replaces {earlier_size}")
+        all_sizes[parameter.name] = size
     return all_sizes, other_values
 
 

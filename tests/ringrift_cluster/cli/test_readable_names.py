@@ -106,6 +106,9 @@ def test_a_project_stands_for_its_only_config(voter: FakeVoter, cli: Any, projec
     add_config(voter, "chess960", "own")
     error = cli("pause", "engine", code=EXIT_USAGE)
     assert "chess, chess960" in error
+    assert not voter.machine.state.paused_configs
+    cli("work", "add", "report", "--config", "engine", "--id", "report")
+    assert voter.machine.state.work["report"].spec.config == "engine"
     cli("configs", "show", str(project.parent), code=EXIT_NOT_FOUND)
 
 

@@ -38,6 +38,11 @@ class Cluster:
         assert result.exit_code == 0, f"{result.output} {result.exception}"
         return json.loads(result.stdout)
 
+    def read_output(self, command: str) -> str:
+        result = runner.invoke(app, command.split(), env={"RINGRIFT_API": self._url})
+        assert result.exit_code == 0, f"{result.output} {result.exception}"
+        return result.output
+
     def expect_refusal(self, *words: str) -> str:
         state = self.voter.machine.state
         before = (dict(state.settings), len(state.work), len(state.branches), len(state.plans))
@@ -96,11 +101,30 @@ def test_work_and_tests_accept_the_same_spellings_as_a_config(cluster: Cluster) 
     assert [plan.conditions.params["simulations"] for plan in state.plans.values()] == ["1000"]
 
 
-def test_a_test_refuses_a_value_that_no_player_reads(cluster: Cluster) -> None:
-    test = ("tests", "start", "hex", "random", "heuristic", "--param", "temperature=1")
-    assert "policy-only" in cluster.expect_refusal(*test)
+@pytest.mark.parametrize("command", ["tests", "tournament"])
+def test_a_test_warns_about_a_value_that_no_player_reads(cluster: Cluster, command: str) -> None:
+    test = f"{command} start hex random heuristic --param temperature=1"
+    assert "champion@policy-only" in cluster.read_output(test)
+    assert [plan.conditions.params["temperature"] for plan in cluster.voter.machine.state.plans.values()] == ["1"]
     cluster.run("configs", "set", "hex", "gate.engine=policy-only")
-    cluster.run(*test)
+    assert "warning" not in cluster.read_output(test)
+
+
+def test_only_the_number_of_games_can_be_left_to_the_cluster(cluster: Cluster) -> None:
+    work = (
+        "work",
+        "add",
+        "selfplay",
+        "--config",
+        "hex",
+        "--template",
+        "openspiel-selfplay",
+        "--param",
+        "openspiel=hex",
+    )
+    cluster.expect_refusal(*work, "--param", "simulations=auto")
+    cluster.run(*work, "--param", "games=auto")
+    assert [item.spec.params["games"] for item in cluster.voter.machine.state.work.values()] == ["auto"]
 
 
 def test_an_invalid_value_of_an_earlier_release_does_not_prevent_other_changes(cluster: Cluster) -> None:
@@ -134,9 +158,10 @@ def test_a_value_that_a_user_has_chosen_does_not_follow_simulations(cluster: Clu
     assert cluster.get_config().selfplay.stage.params["considered"] == "7"
 
 
-def test_a_size_that_is_given_twice_must_have_one_value(cluster: Cluster) -> None:
-    cluster.expect_refusal("configs", "create", "other", *HEX, "--channels", "16", "channels=64")
-    assert cluster.run("configs", "create", "other", *HEX, "--channels", "16", "channels=16")["channels"] == 16
+@pytest.mark.parametrize(("channels", "warns"), [("8", True), ("16", False)])
+def test_a_value_replaces_the_option_of_the_same_size(cluster: Cluster, channels: str, warns: bool) -> None:
+    output = cluster.read_output(f"configs create other {' '.join(HEX)} --channels 16 channels={channels}")
+    assert ("warning" in output, cluster.get_config("other").initial.params["channels"]) == (warns, channels)
 
 
 @pytest.mark.parametrize("command", ["configs set hex", "branch start hex other channels=16"])
@@ -148,9 +173,6 @@ def test_a_size_that_is_given_twice_must_have_one_value(cluster: Cluster) -> Non
         "gate.harness=gumbel-mcts:0",
         "lines=on",
         "selfplay.games_per_job=2000000",
-        "temperature=1",
-        "gate.engine=gumbel-mcts:32 temperature=2",
-        "selfplay.engine=heuristic simulations=5",
         "simulations=16 selfplay.simulations=32",
     ],
 )
@@ -185,8 +207,23 @@ def test_a_parameter_that_the_template_lacks_is_refused_with_its_option(cluster:
     assert "--temperature" in cluster.expect_refusal("configs", "set", "hex", "selfplay.temperature=1")
 
 
-def test_a_value_without_effect_is_set_only_with_its_stage(cluster: Cluster) -> None:
-    assert "policy-only" in cluster.expect_refusal("configs", "set", "hex", "temperature=1")
+@pytest.mark.parametrize(
+    ("command", "config"),
+    [
+        ("configs set hex", "hex"),
+        ("configs copy hex other", "other"),
+        (f"configs create other {' '.join(HEX)}", "other"),
+        ("branch start hex other channels=16", "hex.other"),
+    ],
+)
+def test_values_without_effect_are_set_with_warnings(cluster: Cluster, command: str, config: str) -> None:
+    output = cluster.read_output(f"{command} temperature=2 selfplay.engine=policy-only considered=7")
+    assert output.count("warning") == 2
+    stored = cluster.get_config(config)
+    assert (stored.gate.stage.params["temperature"], stored.selfplay.stage.params["considered"]) == ("2", "7")
+
+
+def test_the_warning_about_a_value_depends_on_the_engine(cluster: Cluster) -> None:
     assert len(cluster.run("configs", "set", "hex", "gate.temperature=1")["warnings"]) == 1
     assert cluster.run("configs", "set", "hex", "gate.engine=policy-only", "temperature=0.5")["warnings"] == []
 
@@ -209,6 +246,23 @@ def test_a_node_without_the_extra_is_named_with_the_command_that_installs_it(clu
     assert "fleet install worker --extra openspiel" in warning
 
 
-@pytest.mark.parametrize("option", ["--after-generations", "--after", "--after-cost"])
-def test_a_pause_after_nothing_does_not_remove_the_limit(cluster: Cluster, option: str) -> None:
-    cluster.expect_refusal("pause", "hex", option, "0")
+@pytest.mark.parametrize(("option", "amount"), [("--after-generations", "3"), ("--after", "1h"), ("--after-cost", "5")])
+def test_a_limit_of_zero_removes_the_limit_with_a_warning(cluster: Cluster, option: str, amount: str) -> None:
+    cluster.run("settings", "change", "machine/worker", "price_per_hour=1")
+    assert cluster.run("pause", "hex", option, amount)["config"]["limits"]
+    assert "warning" in cluster.read_output(f"pause hex {option} 0")
+    view = cluster.run("configs", "show", "hex")["config"]
+    assert not view["limits"]
+    assert not view["paused"]
+
+
+def test_a_script_can_set_each_automatic_size_to_the_value_that_it_reads(cluster: Cluster) -> None:
+    parameters = cluster.run("configs", "show", "hex")["config"]["parameters"]
+    paths = [entry["path"] for entry in parameters if entry["automatic_text"]]
+    texts = {path: cluster.read_output(f"configs get hex {path}").strip() for path in paths}
+    assert int(texts["selfplay.stock"]) == cluster.get_config().selfplay.stock
+    cluster.run("configs", "set", "hex", *(f"{path}={text}" for path, text in texts.items()))
+
+
+def test_a_feature_level_that_is_already_reached_prints_the_actual_level(cluster: Cluster) -> None:
+    assert str(SUPPORTED_FEATURE_LEVEL) in cluster.read_output(f"cluster feature-level {SUPPORTED_FEATURE_LEVEL - 1}")

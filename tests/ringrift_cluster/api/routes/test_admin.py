@@ -323,8 +323,8 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
     assert await raised(2) == (200, "")
     assert await raised(2) == (200, "")  # Retry after a lost response.
     assert replica.machine.state.cluster.feature_level == 2
-    status, detail = await raised(1)
-    assert (status, "3" in detail) == (400, True)
+    reached = await client.post("/admin/feature-level", json={"level": 1})
+    assert (reached.status_code, reached.json()["result"], replica.machine.state.cluster.feature_level) == (200, 2, 2)
     monkeypatch.setattr("ringrift_cluster.api.routes.admin.SUPPORTED_FEATURE_LEVEL", 2)
     status, detail = await raised(3)
     assert (status, "2" in detail, replica.machine.state.cluster.feature_level) == (400, True, 2)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.admission import config_changes
-from ringrift_cluster.client import Client, Conflict, Invalid
+from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.pipeline import build_low_gating_game_limit_warning
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import LimitKind, PauseConfigAtLimit
@@ -18,7 +18,7 @@ from statemachine.settings import Machine
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from tests.support.messages import mentions, raises_with
+from tests.support.messages import mentions
 from tests.support.state_machine import change_setting, define_template, join_node
 
 CONFIG = GameConfig(
@@ -280,12 +280,12 @@ def test_an_older_cluster_sets_values_but_refuses_pauses_and_limits(cli, voter):
 
 
 @pytest.mark.parametrize("level", [CONFIG_CONTROLS - 1])
-def test_an_older_cluster_refuses_to_clear_overrides(voter, url):
+def test_an_older_cluster_warns_that_it_has_no_overrides_to_clear(voter, url):
     voter.commit_commands(change_setting("config/othello", CONFIG))
-    setting = voter.machine.state.settings["config/othello"]
-    with Client(url) as client, raises_with(Invalid, "clear_overrides", CONFIG_CONTROLS, CONFIG_CONTROLS - 1):
-        client.config_set("othello", {"epochs": 5}, clear_overrides=True)
-    assert voter.machine.state.settings["config/othello"] == setting
+    with Client(url) as client:
+        result = client.config_set("othello", {"epochs": 5}, clear_overrides=True)
+    assert any(mentions(warning, CONFIG_CONTROLS, CONFIG_CONTROLS - 1) for warning in result.warnings)
+    assert voter.machine.state.configs()["othello"].training.stage.params["epochs"] == "5"
 
 
 def test_a_project_update_warns_of_an_edit_that_a_set_value_overrides(cli, tmp_path):
