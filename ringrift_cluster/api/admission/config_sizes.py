@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_jo
 from statemachine.errors import Code
 from statemachine.schema.figures import Totals
 from statemachine.settings.automatic_sizes import FIXED_SIZES, SIZE_NAMES, list_sizes_of_paths
-from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.game_configs import GameConfig, SizeName
 from statemachine.state import State
 from statemachine.work.window import totals_with_shared_games
 from statemachine.work.window_size import count_window_games
@@ -77,6 +78,30 @@ def update_fixed_sizes(
     if sizes == set(new.training.fixed_sizes):
         return new
     return replace(new, training=replace(new.training, fixed_sizes=tuple(sorted(sizes))))
+
+
+def fix_changed_sizes(old: GameConfig, new: GameConfig) -> GameConfig:
+    """Fix the sizes that a write of the whole setting changes, unless that write changes `fixed_sizes` itself."""
+    fixed_sizes = set(new.training.fixed_sizes)
+    if fixed_sizes != set(old.training.fixed_sizes):
+        return new
+    added_sizes = set(filter(new.training.is_automatic, _list_changed_sizes(old, new)))
+    if not added_sizes:
+        return new
+    return replace(new, training=replace(new.training, fixed_sizes=tuple(sorted(fixed_sizes | added_sizes))))
+
+
+def list_automatic_size_warnings(old: GameConfig, new: GameConfig) -> list[str]:
+    """Warn if a size that was fixed or is changed ends up automatic, as when a program writes an outdated copy."""
+    chosen_sizes = {*old.training.fixed_sizes, *_list_changed_sizes(old, new)}
+    names = ", ".join(sorted(filter(new.training.is_automatic, chosen_sizes)))
+    if not names:
+        return []
+    return [f"the cluster chooses {names} automatically; to keep a size constant, list it in {FIXED_SIZES}"]
+
+
+def _list_changed_sizes(old: GameConfig, new: GameConfig) -> list[SizeName]:
+    return list_sizes_of_paths(path for path in SIZE_NAMES if attrgetter(path)(old) != attrgetter(path)(new))
 
 
 def describe_size_changes(

@@ -13,7 +13,7 @@ from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api import older_clients
-from ringrift_cluster.api.admission import setting_names, versions
+from ringrift_cluster.api.admission import setting_names, setting_writes, versions
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
@@ -130,6 +130,10 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
+
+    In a config with independent pacing, each size that differs from the stored value becomes fixed, unless the request
+    also changes `training.fixed_sizes`. The authors `adopt` and `bootstrap` are reserved for the registration of
+    projects and for initial settings, which fix no sizes in this way.
     """
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
     if reason := setting_names.explain_misspelled_name(name, level, call.services.extensions.all_policies):
@@ -140,6 +144,8 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         decoded = decode_setting(name, _normalize_machine_price_in_json(name, text))
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
+    write = await setting_writes.prepare_write(call, name, decoded, body.by)
+    decoded = write.value
     if reason := await read_state(
         call, lambda state: setting_names.explain_misspelled_work_or_file_type(state, name, decoded)
     ):
@@ -180,6 +186,9 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     outcome = await commit_deduplicated(call, command, body.request_id)
+    # A retried request has been compared with its own result, so its differences mean nothing.
+    if outcome.result["version"] > write.compared_version:
+        warnings += write.warnings
     return SettingChanged(outcome.result, outcome.index, warnings)
 
 
