@@ -94,7 +94,7 @@ def fix_changed_sizes(old: GameConfig, new: GameConfig) -> GameConfig:
 def list_automatic_size_warnings(old: GameConfig, new: GameConfig) -> list[str]:
     """Warn if a size that was fixed or is changed ends up automatic, as when a program writes an outdated copy."""
     chosen_sizes = {*old.training.fixed_sizes, *_list_changed_sizes(old, new)}
-    names = ", ".join(sorted(filter(new.training.is_automatic, chosen_sizes)))
+    names = ", ".join(size for size in sorted(chosen_sizes) if new.training.is_automatic(size))
     if not names:
         return []
     return [f"the cluster chooses {names} automatically; to keep a size constant, list it in {FIXED_SIZES}"]

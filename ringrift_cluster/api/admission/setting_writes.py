@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.engines.learner_checks import normalize_values
-from ringrift_cluster.api.admission import config_sizes
+from ringrift_cluster.api.admission import config_sizes, learner_values
 from ringrift_cluster.api.admission.config_changes import decode_config
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters, flatten_config
 from ringrift_cluster.api.admission.config_warnings import list_changed_value_warnings, list_pacing_warnings
@@ -69,12 +69,14 @@ def _normalize_job_parameters(state: State, key: str, config: GameConfig) -> Gam
 
 def _list_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> list[str]:
     old_texts = ConfigParameters(state, old).texts
-    new_texts = ConfigParameters(state, new).texts
+    new_parameters = ConfigParameters(state, new)
+    new_texts = new_parameters.texts
     changes = [
         ChangedValue(path, old_texts.get(path), text) for path, text in new_texts.items() if old_texts.get(path) != text
     ]
     return [
         *list_changed_value_warnings(state, new, changes),
+        *learner_values.check_values_take_effect(new_parameters, {change.path: change.path for change in changes}),
         *list_pacing_warnings(state, key, old, new),
         *config_sizes.list_automatic_size_warnings(old, new),
         *_list_new_parameter_warnings(state, old, new),

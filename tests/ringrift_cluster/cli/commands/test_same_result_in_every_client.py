@@ -164,3 +164,11 @@ def test_named_fields_count_even_if_their_values_are_unchanged(cli, state):
     assert (state.config("othello").selfplay.stock, get_fixed_sizes(state)) == (9, ())
     cli("settings", "change", NAME, "selfplay.stock=9")
     assert get_fixed_sizes(state) == ("stock",)
+
+
+def test_a_value_that_the_engine_does_not_read_causes_a_warning(set_value, voter):
+    argv = ("python", "-m", "executors.workloads.selfplay", "--engine", "{engine}", "--considered", "{considered}")
+    template = Template(argv=argv, defaults={"engine": "policy-only", "considered": "4"})
+    voter.commit_commands(change_setting("template/run", template))
+    (warning,) = set_value("selfplay.stage.params.considered", "8")
+    assert mentions(warning, "policy-only")
