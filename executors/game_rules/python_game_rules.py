@@ -21,11 +21,11 @@ MAX_OBSERVATION_VALUE = 65_504
 RETURNS_TOLERANCE = 1e-6
 LISTED_ACTIONS = 20
 
-#: The methods of `pyspiel.State` that the built-in programs call.
+#: The methods of `pyspiel.State` that self-play or a match calls.
 _CALLED_METHODS = frozenset(
     {
-        *("action_to_string", "apply_action", "child", "clone", "current_player", "get_game", "history"),
-        *("is_chance_node", "is_terminal", "legal_actions", "legal_actions_mask", "move_number"),
+        *("action_to_string", "apply_action", "child", "clone", "current_player", "history"),
+        *("is_chance_node", "is_terminal", "legal_actions", "move_number"),
         *("observation_tensor", "returns"),
     }
 )

@@ -101,3 +101,10 @@ def test_an_error_in_self_play_is_reported_with_its_line(tmp_path: Path) -> None
 def test_an_attribute_that_hides_a_method_is_refused_by_name(tmp_path: Path, place: str, name: str) -> None:
     with pytest.raises(BadProject, match=f"`{name}`"):
         check_files(tmp_path, {"g.py": edit_example((place, f"{place}; self.{name} = 0"))}, "g.py")
+
+
+def test_an_attribute_may_hide_a_method_that_training_does_not_call(tmp_path: Path) -> None:
+    place = "self.is_over = False"
+    replacement = (place, f"{place}; self.legal_actions_mask = self.get_game = 0")
+    check_files(tmp_path, {"g.py": edit_example(replacement)}, "g.py")
+    assert try_variant(tmp_path / "trial", replacement).board == BOARD
