@@ -52,6 +52,7 @@ from statemachine.feature_levels import (
     CONFIG_CONTROLS,
     EXTENDED_PROJECTS,
     MODEL_BUILDS,
+    STDIO_FILES,
     STOP_TARGETS,
 )
 from statemachine.settings import codec as settings_codec
@@ -93,6 +94,8 @@ class ProjectRegistration:
             raise BadProject(f"`model` in [build] {format_feature_level_requirement(MODEL_BUILDS, self._level)}")
         if self._level < STOP_TARGETS and any(program.stop_target == "main" for program in programs.values()):
             raise BadProject(f'`stop_target = "main"` {format_feature_level_requirement(STOP_TARGETS, self._level)}')
+        if self._level < STDIO_FILES and any(program.stdio != "auto" for program in programs.values()):
+            raise BadProject(f"`stdio` {format_feature_level_requirement(STDIO_FILES, self._level)}")
         self.keys = tuple(configs or project.configs)
         identity = str(project.checkout), self._name
         self._foreign_templates = setting_changes.find_templates_of_other_projects(

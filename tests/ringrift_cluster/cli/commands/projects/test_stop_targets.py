@@ -9,7 +9,7 @@ import pytest
 
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import STOP_TARGETS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import STDIO_FILES, STOP_TARGETS, SUPPORTED_FEATURE_LEVEL
 from tests.support.fake_voters import FakeVoter
 
 STAGES = """
@@ -84,3 +84,13 @@ def test_only_the_trainers_of_a_ringrift_checkout_get_main(cli, voter, tmp_path)
     settings = json.loads(output)["settings"]
     main_names = {name for name, value in settings.items() if value.get("stop_target") == "main"}
     assert main_names == {"template/train", "template/train-distributed"}
+
+
+@pytest.mark.parametrize("level", [STDIO_FILES - 1])
+def test_stdio_is_refused_until_the_cluster_can_store_it(cli, voter, tmp_path):
+    project = write_project(tmp_path, 'stdio = "files"')
+    assert "`stdio`" in cli("workload", "adopt", project, "--no-try", code=2)
+    assert not voter.machine.state.templates()
+    voter.commit_commands(RaiseFeatureLevel(STDIO_FILES))
+    register(cli, "adopt", project)
+    assert voter.machine.state.templates()["p-training"].stdio == "files"
