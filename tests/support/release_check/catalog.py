@@ -93,6 +93,7 @@ def build_release_plan(commit: str) -> Plan:
         define_check("test-slow", require_programs("etcd", "sshd")),
         define_check("test-engines", require_programs(*_ENGINES)),
         define_check("test-learning"),
+        define_check("test-behaviour"),
         define_check("test-races", require_programs("sshd"), REPEAT=2, LOAD=0),
     )
     # The real processes of this lane mostly wait.

@@ -1,0 +1,1 @@
+"""Runs the scripts of earlier releases, and compares their exit codes and effects with recordings."""

@@ -1,0 +1,1 @@
+"$2" -c 'print("1 results", file=open("/dev/stdout", "a+"), flush=True)'

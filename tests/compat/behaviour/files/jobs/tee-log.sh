@@ -1,0 +1,1 @@
+seq -f '%g results' 100 | tee stdout.log

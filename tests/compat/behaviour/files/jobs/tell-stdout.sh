@@ -1,0 +1,1 @@
+"$2" -c 'import sys; print("1 results"); sys.stdout.tell()'
