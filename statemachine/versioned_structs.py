@@ -91,7 +91,8 @@ def minimum_feature_level(value: object) -> int:
     if isinstance(value, (tuple, list)):
         return max(map(minimum_feature_level, value), default=BASE_LEVEL)
     level = BASE_LEVEL
-    for versioned in _list_versioned_fields(value.__class__):
+    kind: type = type(value)
+    for versioned in _list_versioned_fields(kind):
         field_value = getattr(value, versioned.name)
         if field_value != versioned.default:
             level = max(level, _compute_level_of_field(versioned, field_value))

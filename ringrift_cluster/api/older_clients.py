@@ -63,8 +63,9 @@ def choose_level_of_setting_list(call: RequestContext, values: Iterable[Struct])
 def encode_response(result: object, level: int) -> bytes:
     """Encode a response as JSON, without the fields that a client of this level would refuse."""
     body = msgspec.json.encode(result)
-    if level < SUPPORTED_FEATURE_LEVEL and _has_refused_fields(result.__class__, level):
-        return drop_unknown_fields(body, type(result), level)
+    kind: type = type(result)
+    if level < SUPPORTED_FEATURE_LEVEL and _has_refused_fields(kind, level):
+        return drop_unknown_fields(body, kind, level)
     return body
 
 

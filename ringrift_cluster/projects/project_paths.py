@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import msgspec
-
 from ringrift_cluster.projects.manifest import FILE
 from ringrift_cluster.projects.setting_changes import Settings, read_distributed_projects
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.templates import Template
 
 
@@ -29,7 +28,7 @@ def find_registered_spelling(settings: Settings, directory: Path) -> Path:
     """Return the path with which a directory was added to the cluster, or `directory` if it has not been added."""
     templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
     registered_paths = [project.checkout for project in read_distributed_projects(settings).values()]
-    registered_paths += [msgspec.json.decode(value, type=Template).tree for value in templates]
+    registered_paths += [decode_response(value, Template).tree for value in templates]
     if str(directory) in registered_paths:
         return directory
     return next((Path(path) for path in registered_paths if is_same_directory(path, directory)), directory)

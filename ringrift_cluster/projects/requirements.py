@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.protocol.setting_fields import list_stage_paths
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.schema.peers import Peer
 from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig, Stage
@@ -41,7 +41,7 @@ def iter_config_stages(config: GameConfig) -> Iterator[tuple[str, str, Stage]]:
 def read_template_needs(settings: Mapping[str, Raw], name: str) -> Needs:
     """Return the requirements of a job template, or the default ones if it sets none or does not exist."""
     template = settings.get(f"template/{name}")
-    return (msgspec.json.decode(template, type=Template).needs if template else None) or Needs()
+    return (decode_response(template, Template).needs if template else None) or Needs()
 
 
 def read_stage_requirements(settings: Mapping[str, Raw], keys: Iterable[str]) -> list[StageRequirements]:
@@ -50,7 +50,7 @@ def read_stage_requirements(settings: Mapping[str, Raw], keys: Iterable[str]) ->
     for key in keys:
         if f"config/{key}" not in settings:
             continue
-        config = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig)
+        config = decode_response(settings[f"config/{key}"], GameConfig)
         for name, _, stage in iter_config_stages(config):
             declared = read_template_needs(settings, stage.template)
             requirements.append(StageRequirements(key, name, stage.needs or declared, declared))

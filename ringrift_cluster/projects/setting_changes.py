@@ -15,6 +15,7 @@ from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.projects.manifest import derive_project_name, hash_checkout_path
 from ringrift_cluster.projects.requirements import StageRequirements, read_stage_requirements
 from ringrift_cluster.protocol.settings import SettingView
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage, Step
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -32,7 +33,7 @@ Settings = Mapping[str, SettingView]
 def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects whose code is distributed to the nodes, by name."""
     return {
-        name.removeprefix("project/"): msgspec.json.decode(setting.value, type=ProjectVersions)
+        name.removeprefix("project/"): decode_response(setting.value, ProjectVersions)
         for name, setting in settings.items()
         if name.startswith("project/")
     }
@@ -41,7 +42,7 @@ def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
 def read_game_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects that hold a user's OpenSpiel game, by name."""
     rows = (row for name, row in settings.items() if name.startswith("template/"))
-    templates = (msgspec.json.decode(row.value, type=Template) for row in rows)
+    templates = (decode_response(row.value, Template) for row in rows)
     names = {template.project for template in templates if is_game_module_template(template)}
     projects = read_distributed_projects(settings)
     return {name: versions for name, versions in projects.items() if name in names}
@@ -81,7 +82,7 @@ def find_original_checkout_path(settings: Settings, project: str, checkout: Path
 def is_registered_in_place(settings: Settings, checkout: Path) -> bool:
     """Check whether a checkout is registered in place, so that its jobs use a directory that exists on each node."""
     templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
-    return any(msgspec.json.decode(value, type=Template).tree == str(checkout) for value in templates)
+    return any(decode_response(value, Template).tree == str(checkout) for value in templates)
 
 
 def list_project_game_configs(settings: Settings, project: str) -> list[str]:
@@ -89,13 +90,12 @@ def list_project_game_configs(settings: Settings, project: str) -> list[str]:
     templates = {
         name.removeprefix("template/")
         for name, setting in settings.items()
-        if name.startswith("template/") and msgspec.json.decode(setting.value, type=Template).project == project
+        if name.startswith("template/") and decode_response(setting.value, Template).project == project
     }
     return [
         name.removeprefix("config/")
         for name, setting in settings.items()
-        if name.startswith("config/")
-        and msgspec.json.decode(setting.value, type=GameConfig).initial.template in templates
+        if name.startswith("config/") and decode_response(setting.value, GameConfig).initial.template in templates
     ]
 
 
@@ -116,13 +116,13 @@ def find_gpu_choice_of_project(settings: Settings, project: str) -> bool | None:
 def find_templates_of_other_projects(settings: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
     """Return the templates that configs other than `keys` use and that belong to a checkout or project not in `own`."""
     configs = [
-        msgspec.json.decode(setting.value, type=GameConfig)
+        decode_response(setting.value, GameConfig)
         for name, setting in settings.items()
         if name.startswith("config/") and name.removeprefix("config/") not in keys
     ]
     stages = [stage for entry in configs for stage in (*entry.stages.values(), entry.show, entry.play) if stage]
     used = {f"template/{stage.template}" for stage in stages}
-    templates = {name: msgspec.json.decode(settings[name].value, type=Template) for name in used if name in settings}
+    templates = {name: decode_response(settings[name].value, Template) for name in used if name in settings}
     return {
         name.removeprefix("template/") for name, entry in templates.items() if (entry.tree or entry.project) not in own
     }
@@ -145,7 +145,7 @@ def find_changed_settings(settings: Settings, wanted: Mapping[str, Raw]) -> dict
 def find_registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
     """Return the cluster's current config for `key` if it uses the same initial template as `wanted`."""
     setting = settings.get(f"config/{key}")
-    config = msgspec.json.decode(setting.value, type=GameConfig) if setting else None
+    config = decode_response(setting.value, GameConfig) if setting else None
     return config if config and config.initial.template == wanted.initial.template else None
 
 
@@ -157,7 +157,7 @@ def infer_capabilities_from_settings(
         key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
     }
     seats = {
-        key: msgspec.json.decode(setting.value, type=Template).seats_a if setting else None
+        key: decode_response(setting.value, Template).seats_a if setting else None
         for key, setting in template_settings.items()
     }
     return {
@@ -188,8 +188,8 @@ def add_new_stages_to_configs(settings: Settings, wanted: Mapping[str, Raw]) -> 
     for name, value in wanted.items():
         if not name.startswith("config/") or not was_setting_modified_by_user(name, settings, wanted):
             continue
-        setting, new = settings[name], msgspec.json.decode(value, type=GameConfig)
-        old = msgspec.json.decode(setting.value, type=GameConfig)
+        setting, new = settings[name], decode_response(value, GameConfig)
+        old = decode_response(setting.value, GameConfig)
         extended = replace(
             old,
             steps=_insert_new_pipeline_stages(old.steps, new.steps, settings),
@@ -222,7 +222,8 @@ def _is_new_stage(stage: Stage | None, settings: Settings) -> bool:
 
 
 def _decode_setting_fields(name: str, value: Raw) -> object:
-    return msgspec.to_builtins(settings_codec.decode_setting_json(name, bytes(value).decode()))
+    setting_type = settings_codec.GROUPS[name.partition("/")[0]]
+    return msgspec.to_builtins(decode_response(value, setting_type))
 
 
 def _describe_field_differences(old: object, new: object, path: str = "") -> Iterator[str]:

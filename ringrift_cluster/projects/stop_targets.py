@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Literal
 
-import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.manifest import FILE, Project, ProjectStage
 from ringrift_cluster.projects.setting_changes import Settings
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.feature_levels import STOP_TARGETS
 from statemachine.settings.templates import Template
 
@@ -25,7 +25,7 @@ BUILTIN_TRAINERS = ("train", "train-distributed")
 def choose_stop_target(name: str, builtin: str, settings: Settings, level: int) -> Literal["group", "main"]:
     """Return the value for the template `name`. `builtin` is the built-in template that it is based on, if any."""
     if setting := settings.get(f"template/{name}"):
-        return msgspec.json.decode(setting.value, type=Template).stop_target
+        return decode_response(setting.value, Template).stop_target
     return "main" if level >= STOP_TARGETS and builtin in ("", *BUILTIN_TRAINERS) else "group"
 
 

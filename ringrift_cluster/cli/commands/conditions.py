@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 from msgspec import UNSET, UnsetType
 
 from executors.storage.durable_files import sha256_of
@@ -21,6 +20,7 @@ from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.base import ALL_ROWS, Scalar
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.settings.projects import DIRTY, ProjectVersions
 
@@ -84,7 +84,7 @@ def warn_if_project_file_differs(client: Client, config: str, conditions: Playin
     project_file = checkout / manifest.FILE
     if not project_file.is_file():
         return
-    project = msgspec.json.decode(client.setting(f"project/{conditions.project}").value, type=ProjectVersions)
+    project = decode_response(client.setting(f"project/{conditions.project}").value, ProjectVersions)
     selected_version = project.find(project.selected)
     if selected_version is None or sha256_of(project_file).startswith(selected_version.stages):
         return

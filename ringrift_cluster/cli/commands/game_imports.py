@@ -21,7 +21,7 @@ from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client._game_importer import FileImportResult, GameImporter, GameImportSummary
-from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 
@@ -62,20 +62,17 @@ def import_game_files(
 def _fetch_selfplay_template(client: Client, config: str) -> Template | None:
     """Return a config's self-play template, whose output rules define how games in a file are counted."""
     try:
-        game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
+        game_config = decode_response(client.setting(f"config/{config}").value, GameConfig)
     except NotFound:
         exit_if_config_is_unknown(client, config)
         raise fail(
             f"{config} has no settings; create them with `projects add` or `settings seed`.", EXIT_NOT_FOUND
         ) from None
-    assert isinstance(game_config, GameConfig)  # Guaranteed by the `config/` prefix.
     try:
         name = f"template/{game_config.selfplay.stage.template}"
-        template = decode_setting(name, bytes(client.setting(name).value).decode())
+        return decode_response(client.setting(name).value, Template)
     except NotFound:
         return None
-    assert isinstance(template, Template)  # Guaranteed by the `template/` prefix.
-    return template
 
 
 def _format_import_summary(added: GameImportSummary) -> Iterable[Printable]:

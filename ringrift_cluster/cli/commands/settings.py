@@ -31,6 +31,7 @@ from ringrift_cluster.protocol.setting_units import format_setting_units, get_se
 from ringrift_cluster.protocol.settings import SettingChanged, SettingView
 from ringrift_cluster.protocol.unit_values import list_assigned_setting_values, list_unit_values
 from ringrift_cluster.protocol.unit_warnings import UnitValue
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.cluster.tombstones import SEED_AUTHOR
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
@@ -219,13 +220,9 @@ def remove_setting(
 def _read_job_template(client: Client, name: str) -> Template | None:
     """Return a job template, or None if it is missing or invalid. The cluster reports such errors itself."""
     try:
-        template = settings_codec.decode_setting_json(
-            "template/x", bytes(client.setting(f"template/{name}").value).decode()
-        )
-    except (NotFound, ValueError):
+        return decode_response(client.setting(f"template/{name}").value, Template)
+    except (NotFound, *UNDECODABLE):
         return None
-    assert isinstance(template, Template)  # Settings under template/ always decode to a Template.
-    return template
 
 
 class InitialSettingsResult(msgspec.Struct, frozen=True):

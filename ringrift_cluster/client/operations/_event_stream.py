@@ -26,7 +26,7 @@ def stream_events(session: Session, query: EventQuery, *, sentences: bool = Fals
     while True:
         given_params = {name: value for name, value in {**params, "since": str(seq)}.items() if value}
         yield from session.open("/events", given_params, headers=headers)
-        lines = JsonLinesDecoder(Event, "an event")
+        lines = JsonLinesDecoder[Event](Event, "an event")
         while isinstance(chunk := (yield Next()), bytes):
             for event in lines.decode_chunk(chunk):
                 seq = event.seq

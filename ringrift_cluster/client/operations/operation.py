@@ -112,7 +112,7 @@ class OperationGroup:
 class JsonLinesDecoder(Generic[T]):
     """An incremental decoder for a stream of JSON lines."""
 
-    def __init__(self, kind: type[T], what: str) -> None:
+    def __init__(self, kind: Any, what: str) -> None:
         self._kind = kind
         self._description = what
         self._partial_line = b""

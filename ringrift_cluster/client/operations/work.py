@@ -224,7 +224,7 @@ class WorkOperations(OperationGroup):
     def try_template(self, wanted: Try) -> StreamFlow[Seen]:
         """Start a trial run of a job template and stream the node's reports. An interrupted run is not retried."""
         yield from self.session.open("/workload/try", {}, body=encode_request(wanted))
-        lines = JsonLinesDecoder(Seen, "a line of the trial run's output")
+        lines = JsonLinesDecoder[Seen](Seen, "a line of the trial run's output")
         while isinstance(chunk := (yield Next()), bytes):
             for report in lines.decode_chunk(chunk):
                 yield EmitValueStep(report)

@@ -17,6 +17,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.autoscaler.alerts import describe_unsuitable_machine_types
 from ringrift_cluster.protocol.fleet import MachineChange, Recommendations
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.feature_levels import TERMINATION_CONSENT
 from statemachine.nodes.rentals import (
     reset_machine_type_record,
@@ -45,7 +46,7 @@ def show_autoscaling_status(
 def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
     """Discard the evidence against a machine type. Exit with an error if there is none."""
     setting = client.setting("rentals")
-    rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
+    rentals = decode_response(bytes(setting.value), Rentals)
     judged_types = {name for name, record in rentals.types.items() if record.reports or record.failures}
     suspended_types = {*suspended_machine_types(rentals), *describe_unsuitable_machine_types(rentals)}
     if machine_type not in suspended_types | judged_types:
@@ -87,7 +88,7 @@ def terminate_cloud_machine(
     updated = inventory.mark_for_termination(view.machine, reason, may_lose_files=is_dead, level=level)
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
-    policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
+    policy = decode_response(bytes(call.client.setting("autoscaling").value), Autoscaling)
     lines = [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
     if is_dead and level >= TERMINATION_CONSENT:
         lines.append(f"! {view.node_id} is dead, so the files that exist only on that node will be lost")

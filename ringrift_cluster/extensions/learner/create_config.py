@@ -31,6 +31,7 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingList
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
 from statemachine.replica import Consistency
 from statemachine.schema.peers import Peer, PeerStatus
@@ -280,7 +281,7 @@ def _prepare_templates(client: Client, level: int, by: str) -> None:
         if row is None:
             _create_setting_if_missing(client, f"template/{name}", template, by)
             continue
-        stored = msgspec.json.decode(row.value, type=Template)
+        stored = decode_response(row.value, Template)
         extended = openspiel_settings.add_missing_parameters(name, stored, level)
         if extended != stored:
             value = msgspec.Raw(settings_codec.encode(extended).encode())
@@ -289,7 +290,7 @@ def _prepare_templates(client: Client, level: int, by: str) -> None:
             except Conflict:
                 # A simultaneous command may have added the same parameters.
                 latest_json = _read_latest_setting(client, row.name)
-                if not latest_json or msgspec.json.decode(latest_json, type=Template) != extended:
+                if not latest_json or decode_response(latest_json, Template) != extended:
                     raise
 
 
@@ -333,7 +334,7 @@ def _read_latest_setting(client: Client, name: str) -> str:
 
 
 def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:
-    return settings_codec.decode_setting_json("config/x", stored) == config
+    return decode_response(stored, type(config)) == config
 
 
 def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Iterable[str]:

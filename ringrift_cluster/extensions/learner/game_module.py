@@ -24,6 +24,7 @@ from ringrift_cluster.projects.project_paths import normalize_project_path
 from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.configs import ConfigChanged
 from ringrift_cluster.protocol.projects import NewVersion
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
@@ -149,7 +150,7 @@ def upload_game_version(client: Client, project: str, path: Path, packed: Packed
 def record_module_path(client: Client, project: str, path: Path) -> None:
     """Store the path at which `projects update` and `jobs rerun` look for a project's game."""
     setting = client.setting(f"project/{project}")
-    versions = msgspec.json.decode(setting.value, type=ProjectVersions)
+    versions = decode_response(setting.value, ProjectVersions)
     if versions.checkout != str(path):
         value = settings_codec.encode(replace(versions, checkout=str(path)))
         client.change_setting(setting.name, msgspec.Raw(value.encode()), expected_version=setting.version)

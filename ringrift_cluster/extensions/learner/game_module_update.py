@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
-
 from executors.game_rules.python_game_check import GameReport
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.client import Client, ClientError
@@ -21,6 +19,7 @@ from ringrift_cluster.projects.game_modules import is_python_file_name
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.project_paths import is_same_directory, normalize_project_path
 from ringrift_cluster.projects.setting_changes import Settings
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersion
 from statemachine.work.project_versions import PROJECT
@@ -129,7 +128,7 @@ def update_game_project(
 
 def _list_game_strings(settings: Settings, configs: list[str]) -> list[str]:
     """Return the games that the configs play. Copies of a config can have other parameters."""
-    values = (msgspec.json.decode(settings[f"config/{name}"].value, type=GameConfig) for name in configs)
+    values = (decode_response(settings[f"config/{name}"].value, GameConfig) for name in configs)
     return sorted({rules for config in values if (rules := config.selfplay.stage.params.get(OPENSPIEL))})
 
 

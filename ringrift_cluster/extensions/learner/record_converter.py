@@ -24,6 +24,7 @@ from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.extensions.learner.game_module_check import unpack_game_module
 from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
@@ -52,9 +53,9 @@ class LearnedGame:
 def find_learned_game(client: Client, key: str) -> LearnedGame | None:
     """Return None if the config does not exist, or if it has another trainer."""
     try:
-        config = msgspec.json.decode(client.setting(f"config/{key}").value, type=GameConfig)
+        config = decode_response(client.setting(f"config/{key}").value, GameConfig)
         stage = config.training.stage
-        template = msgspec.json.decode(client.setting(f"template/{stage.template}").value, type=Template)
+        template = decode_response(client.setting(f"template/{stage.template}").value, Template)
     except NotFound:
         return None
     if not uses_builtin_trainer(config, template):
@@ -123,7 +124,7 @@ def open_converter(client: Client, learned: LearnedGame) -> Iterator[Converter]:
 
 def download_game_module(client: Client, project: str, folder: Path) -> Path:
     """Unpack the current version of a user's game in `folder`, and return its path. Exit if it cannot be unpacked."""
-    versions = msgspec.json.decode(client.setting(f"project/{project}").value, type=ProjectVersions)
+    versions = decode_response(client.setting(f"project/{project}").value, ProjectVersions)
     client.download(versions.selected, folder / "game.tar.gz")
     try:
         return unpack_game_module(folder / "game.tar.gz", folder / "game")

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Annotated
 
-import msgspec
 from msgspec.structs import replace
 
 from executors.text import files as text_files
@@ -41,6 +40,7 @@ from ringrift_cluster.protocol.searches import (
     SearchStart,
     SearchState,
 )
+from ringrift_cluster.protocol.wire import decode_response
 from ringrift_cluster.protocol.work import NewWork
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -213,9 +213,9 @@ def _fetch_default_base(client: Client, key: str) -> str:
     settings = {setting.name: setting.value for setting in client.settings().settings}
     if f"config/{key}" not in settings:
         return ""
-    config = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig)
+    config = decode_response(settings[f"config/{key}"], GameConfig)
     template_json = settings.get(f"template/{config.gate.stage.template}")
-    template = None if template_json is None else msgspec.json.decode(template_json, type=Template)
+    template = None if template_json is None else decode_response(template_json, Template)
     return choose_default_base(config, template)
 
 

@@ -7,8 +7,6 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-import msgspec
-
 from executors.engines import version_players
 from executors.engines.version_players import GIT
 from executors.jobs.templates import used_parameter_names
@@ -21,6 +19,7 @@ from ringrift_cluster.projects import checkout_files, git_revisions, manifest, s
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.work.project_versions import PROJECT
@@ -78,10 +77,10 @@ def _find_project_supporting_git_players(settings: setting_changes.Settings, con
     """Return the project of a config whose evaluation command plays code versions, or an empty string."""
     if (config_row := settings.get(f"config/{config}")) is None:
         return ""
-    stage = msgspec.json.decode(config_row.value, type=GameConfig).gate.stage
+    stage = decode_response(config_row.value, GameConfig).gate.stage
     if (template_row := settings.get(f"template/{stage.template}")) is None:
         return ""
-    template = msgspec.json.decode(template_row.value, type=Template)
+    template = decode_response(template_row.value, Template)
     return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 

@@ -47,6 +47,7 @@ from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersions
@@ -222,11 +223,10 @@ def _print_progress(progress: Progress) -> None:
 
 
 def _load_job_template(template: str, call: CliContext) -> Template:
-    if template.startswith("@"):
-        raw = read_text_argument(template).encode()
-    else:
+    if not template.startswith("@"):
         with call.connect() as client:
-            raw = bytes(client.setting(f"template/{template}").value)
+            return decode_response(client.setting(f"template/{template}").value, Template)
+    raw = read_text_argument(template).encode()
     try:
         text_files.parse_json(raw.decode())
         decoded = decode_setting("template/tried", raw.decode())
@@ -245,7 +245,7 @@ def _build_project_and_bind_template(
     """
     with call.connect() as client:
         project = client.setting(f"project/{template.project}")
-        versions = msgspec.json.decode(project.value, type=ProjectVersions)
+        versions = decode_response(project.value, ProjectVersions)
         version = versions.find(versions.selected)
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
         client.download(version.digest, work_dir / "project.tar.gz")

@@ -45,6 +45,7 @@ from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingView
 from ringrift_cluster.protocol.unit_warnings import Dimension
+from ringrift_cluster.protocol.wire import decode_response
 from statemachine.feature_levels import (
     ALL_PROJECT_SETTINGS,
     CHAINED_WORK,
@@ -343,7 +344,7 @@ class ProjectRegistration:
             *describe_unmet_requirements(((entry.stage, entry.needs) for entry in stages), self._client.peers().peers),
         ]
         for key in self.keys:
-            players = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig).players
+            players = decode_response(settings[f"config/{key}"], GameConfig).players
             warnings += player_counts.list_player_count_warnings(self._current_settings, key, players)
         return replace(result, requirements=stages, warnings=warnings + result.warnings)
 
@@ -394,7 +395,7 @@ def _reject_config_with_incompatible_models(
     """Raise BadProject if the config already has models from another template, which the new programs cannot read."""
     if row is None:
         return
-    old_config = msgspec.json.decode(row.value, type=GameConfig)
+    old_config = decode_response(row.value, GameConfig)
     if (
         old_config.initial.template != new_config.initial.template
         and client.models(ModelFilter(config=key, limit=1)).models

@@ -17,6 +17,7 @@ from ringrift_cluster.projects.requirements import (
     read_stage_requirements,
     read_template_needs,
 )
+from ringrift_cluster.protocol.wire import decode_response
 from ringrift_cluster.protocol.work import NewWork
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Needs
@@ -70,7 +71,7 @@ def describe_replaced_requirements(
 ) -> Iterator[str]:
     """Yield a warning for each manually changed config whose requirements differ from those of the project."""
     for key, wanted_config in wanted_configs.items():
-        config = msgspec.json.decode(settings[f"config/{key}"], type=GameConfig)
+        config = decode_response(settings[f"config/{key}"], GameConfig)
         wanted_needs = {name: stage.needs for name, _, stage in iter_config_stages(wanted_config)}
         assignments = {
             name: shlex.quote(f"{path}.needs={msgspec.json.encode(wanted_needs[name]).decode()}")
