@@ -11,7 +11,6 @@ because only the job's machine has the scripts.
 from __future__ import annotations
 
 import os
-import re
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,6 +69,8 @@ def _names_log(source: str, stream: str, job_dir: str, cwd: str) -> bool:
     """A file of the same name in another directory, such as `out/stdout.log`, does not count."""
     if f"{stream}.log" not in source:
         return False
+    import re  # Imported lazily, because it slows the start of every shim, and few programs name their log.
+
     prefixes = [re.escape(f"{job_dir}/"), r"(?i:job_dir)\W{0,4}/", r"\.\./"]
     if os.path.normpath(cwd) == os.path.normpath(job_dir) or "RINGRIFT_JOB_DIR" in source:
         prefixes.append(r"(?<![\w./-])(?:\./)?")
