@@ -324,7 +324,7 @@ def test_every_field_of_a_setting_that_a_document_names_exists(document: Path) -
 @each_document
 def test_every_setting_that_a_document_sets_is_taken(document: Path) -> None:
     for words in command_lines(document.read_text(encoding="utf-8")):
-        if words[:2] == ["settings", "set"] and words[3][0] == "{":
+        if words[:2] == ["settings", "set"] and len(words) > 3 and words[3][0] == "{":
             settings_codec.decode_setting_json(words[2], words[3])
 
 

@@ -72,7 +72,7 @@ def queue_and_get_priority(cluster: StateMachineCluster, work: str, priority: in
     return cluster.state.work[work].spec.priority
 
 
-@pytest.mark.parametrize(("level", "later_priority"), [(COMMAND_BATCHES - 1, 1000), (COMMAND_BATCHES, 50)])
+@pytest.mark.parametrize(("level", "later_priority"), [(COMMAND_BATCHES - 1, 1000), (SUPPORTED_FEATURE_LEVEL, 50)])
 def test_one_command_of_a_batch_is_urgent_at_a_time(level: int, later_priority: int):
     cluster = given(join_node("a"), level=level)
     assert queue_and_get_priority(cluster, "first") == 1000

@@ -19,6 +19,7 @@ from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.examples import GPU
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.compat.paths import REMOVED_PATHS
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
@@ -244,6 +245,8 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
 
 @pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_settings_that_came_later_are_not_shown_before(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+    client.headers[FEATURE_LEVEL_HEADER] = str(SUPPORTED_FEATURE_LEVEL)
+
     async def shown() -> dict[str, Any]:
         return {row["name"]: row["value"] for row in (await client.get("/settings")).json()["settings"]}
 

@@ -20,7 +20,7 @@ from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Probl
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
-from statemachine.feature_levels import COMMAND_BATCHES, COMMAND_RUNS
+from statemachine.feature_levels import COMMAND_BATCHES, COMMAND_RUNS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
@@ -105,7 +105,7 @@ def test_detach_prints_the_id_and_stores_the_options(voter: FakeVoter, url: str)
     assert item.command.env == {"A": "b=c"}
 
 
-@pytest.mark.parametrize("level", [COMMAND_BATCHES - 1, COMMAND_BATCHES])
+@pytest.mark.parametrize("level", [COMMAND_BATCHES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_only_the_first_command_of_a_batch_is_urgent_in_every_client(voter: FakeVoter, url: str):
     for options in ("--id first", "--id second", "--id explicit --priority 1000", "--id first", "--id second"):
         assert invoke(url, "--detach", *options.split(), "prog").exit_code == 0

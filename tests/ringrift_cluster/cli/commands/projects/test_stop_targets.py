@@ -91,6 +91,6 @@ def test_stdio_is_refused_until_the_cluster_can_store_it(cli, voter, tmp_path):
     project = write_project(tmp_path, 'stdio = "files"')
     assert "`stdio`" in cli("workload", "adopt", project, "--no-try", code=2)
     assert not voter.machine.state.templates()
-    voter.commit_commands(RaiseFeatureLevel(STDIO_FILES))
+    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     register(cli, "adopt", project)
     assert voter.machine.state.templates()["p-training"].stdio == "files"
