@@ -24,6 +24,7 @@ else:
 
 DESCRIPTORS = {"stdout": 1, "stderr": 2}
 SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".js", ".mjs", ".cjs", ".pl", ".rb")
+COMMENT_PREFIXES = ("#", "//")
 MAX_SCRIPTS, MAX_SCRIPT_BYTES = 8, 256 * 1024
 SHELL_PUNCTUATION = str.maketrans(dict.fromkeys("\"';&|()", " "))
 
@@ -34,7 +35,9 @@ def choose_file_streams(job_dir: str, order: dict[str, Any]) -> set[str]:
     stdio = order.get("stdio", "pipes")
     if stdio != "auto":
         return set(DESCRIPTORS) if stdio == "files" else set()
-    source = "\n".join([*order["argv"], *_read_scripts(order["argv"], order["cwd"])])
+    texts = [*order["argv"], *_read_scripts(order["argv"], order["cwd"])]
+    lines = (line for text in texts for line in text.splitlines())
+    source = "\n".join(line for line in lines if not line.lstrip().startswith(COMMENT_PREFIXES))
     return {
         stream
         for stream in DESCRIPTORS
@@ -73,7 +76,7 @@ def _names_log(source: str, stream: str, job_dir: str, cwd: str) -> bool:
 
     prefixes = [re.escape(f"{job_dir}/"), r"(?i:job_dir)\W{0,4}/", r"\.\./"]
     if os.path.normpath(cwd) == os.path.normpath(job_dir) or "RINGRIFT_JOB_DIR" in source:
-        prefixes.append(r"(?<![\w./-])(?:\./)?")
+        prefixes += [r"(?<![\w./-])(?:\./)?", r"(?i:[pc]wd)\W{0,6}/"]
     return any(re.search(rf"{prefix}{stream}\.log\b", source) for prefix in prefixes)
 
 
