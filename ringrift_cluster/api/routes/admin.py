@@ -196,6 +196,7 @@ async def raise_feature_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
     """
     current_level = await read_state(call, lambda state: state.cluster.feature_level)
     if body.level < current_level:
+        await record_audit_event(call, "confirm feature level", str(body.level))
         return Outcome(current_level, call.services.replica.status().applied)
     if body.level > current_level + 1:
         message = (

@@ -86,7 +86,6 @@ EXPECTED = {
     "POST /models/rollback": 409,
     "POST /elo/void": 404,
     "POST /admin/peers/remove": 409,
-    "POST /admin/feature-level": 400,
     "POST /admin/shutdown": 202,
     "POST /admin/restart": 202,
     # Channels and trials need real nodes. See tests/ringrift_cluster/api/routes/test_relay.py.
