@@ -62,7 +62,7 @@ CURRENT_MODULES: dict[str, tuple[str, ...]] = {
     "ringrift_cluster.autoscaler": (),
     "ringrift_cluster.replica": ("statemachine.replica",),
     "statemachine.alarms": ("statemachine.query_results",),
-    "statemachine.commands": ("statemachine.commands.gauntlets",),
+    "statemachine.commands": ("statemachine.commands.gauntlets", "statemachine.commands.work"),
     "statemachine.elo": ("statemachine.query_results",),
     "statemachine.manifest": ("statemachine.query_results",),
     "statemachine.project_versions": ("statemachine.settings.projects", "statemachine.work.project_versions"),
