@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import httpx
 import pytest
 
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
@@ -42,7 +43,8 @@ def test_a_project_reaches_a_promotion_with_an_empty_list_of_extensions(tmp_path
         run_command("projects", "update", str(project), "--api", voter.url)
         assert "connect-four" in run_command("status", "--api", voter.url)
         run_command("search", "list", "--api", voter.url, code=EXIT_USAGE)
-        paths = voter.get("/openapi.json")["paths"]
+        # The first request builds the document, which takes several seconds on a busy machine.
+        paths = httpx.get(f"{voter.url}/openapi.json", timeout=120).json()["paths"]
         assert "/work/add" in paths
         assert "/cmaes/start" not in paths
     finally:
