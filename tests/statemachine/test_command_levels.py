@@ -19,6 +19,7 @@ from statemachine.versioned_structs import (
     SinceLevel,
     minimum_feature_level,
     read_field_default,
+    reset_later_fields,
     struct_type_at_level,
 )
 from tests.support.histories import generate_history
@@ -41,6 +42,12 @@ def test_a_later_field_or_value_counts_inside_any_container(leaf):
     old_leaf = Leaf(modes=("old",), size=10)
     assert minimum_feature_level(Root({"a": (None, old_leaf), "b": ()})) == BASE_LEVEL
     assert minimum_feature_level(Root({"a": (None, old_leaf), "b": (old_leaf, leaf)})) == LATER
+
+
+def test_only_the_fields_above_a_level_are_reset():
+    beat = Beat("a", 1, idle_gpus=("GPU-0",))
+    assert reset_later_fields(beat, SUPPORTED_FEATURE_LEVEL) == beat
+    assert reset_later_fields(beat, IDLE_GPU_REPORTS - 1) == Beat("a", 1)
 
 
 def test_one_heartbeat_sets_the_level_of_its_batch():
