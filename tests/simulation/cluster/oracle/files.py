@@ -46,6 +46,8 @@ class FileOracle:
         #: The queued imports that no completed item has read.
         self._unread_imports: set[str] = set()
         self._promotions: dict[str, Promotion] = {}
+        #: The promotions that were rolled back. The restore of an earlier backup puts them into effect again.
+        self._undone_promotions: dict[str, Promotion] = {}
         #: The size of each config's training window at the end of the last step.
         self._windows: dict[str, int] = {}
         #: The files on each storage node at the end of the last step.
@@ -74,7 +76,7 @@ class FileOracle:
         branches = self._world.state.branches
         self._promotions = {
             key: promotion
-            for key, promotion in self._promotions.items()
+            for key, promotion in (self._undone_promotions | self._promotions).items()
             if key in branches and branches[key].taken_over is not None
         }
 
@@ -137,8 +139,8 @@ class FileOracle:
             case TakeOverBranch(branch=key):
                 parent = state.branches[key].spec.parent
                 self._promotions.setdefault(key, Promotion(parent, state.now_ms, self._windows[parent]))
-            case TakeBackBranch(branch=key):
-                self._promotions.pop(key, None)
+            case TakeBackBranch(branch=key) if key in self._promotions:
+                self._undone_promotions[key] = self._promotions.pop(key)
 
     def _report_if_needed(self, digest: str, action: str) -> None:
         purpose = next((purpose for needed, purpose in self._list_needed_files() if needed == digest), "")
