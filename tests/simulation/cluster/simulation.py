@@ -130,7 +130,12 @@ class Simulation:
 
         self._run_until(RECOVERY_HOURS, have_all_trained)
         late_configs = self.progress.list_configs_without_model(started_at_ms)
-        if all(self._may_need_longer(key) or self._lacks_capacity(key, totals_at_start) for key in late_configs):
+        if all(
+            self._may_need_longer(key)
+            or self._lacks_capacity(key, totals_at_start)
+            or self._is_slowed_by_branches(key, totals_at_start)
+            for key in late_configs
+        ):
             self._run_until(RECOVERY_HOURS, have_all_trained)
         if self.world.findings.by_rule:
             return
@@ -143,6 +148,19 @@ class Simulation:
         training = find_unfinished_training_item(state, key)
         is_enlarged = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
         return is_enlarged or (training is not None and training.status in LIVE_WORK)
+
+    def _is_slowed_by_branches(self, key: str, earlier_totals: Mapping[str, Totals]) -> bool:
+        """Return whether a config has played new games, while two or more of its branches have trained on its share."""
+        state = self.world.state
+
+        def count_increase(name: str, figure: str) -> int:
+            earlier = earlier_totals.get(name, Totals(name))
+            return getattr(state.totals.get(name, earlier), figure) - getattr(earlier, figure)
+
+        trained_branches = [
+            name for name in state.index.branches.get(key, {}) if count_increase(name, "training_jobs") > 0
+        ]
+        return count_increase(key, "games") > 0 and len(trained_branches) >= 2
 
     def _lacks_capacity(self, key: str, earlier_totals: Mapping[str, Totals]) -> bool:
         """Return whether a config has played new games, and shares at most two GPUs with at least three others."""
