@@ -18,8 +18,8 @@ from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.types import PeerFacts
 from tests.compat.upgrade import unpack
-from tests.ringrift_cluster.controllers.training.test_stages import Pipeline
 from tests.support.log_digests import replay_log
+from tests.support.staged_pipelines import Pipeline
 
 pytestmark = pytest.mark.long("test-upgrade")
 

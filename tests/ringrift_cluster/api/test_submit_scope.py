@@ -38,8 +38,8 @@ from statemachine.settings.templates import Template
 from statemachine.types import Dimension, Format, Input, Output, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.guarded import bearer, propose_with_token
-from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
 from tests.support.memory_replica import MemoryReplica
+from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import build_pair_result, change_setting, define_template, digest_of
 from tests.support.training_lines import BY_ADMIN, BY_USER
 

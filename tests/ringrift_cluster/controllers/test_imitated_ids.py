@@ -16,7 +16,7 @@ from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Evidence, Needs, Output
-from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
+from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import change_setting, digest_of
 from tests.support.training_lines import BY_USER
 

@@ -20,7 +20,7 @@ from statemachine.state import State
 from statemachine.types import PeerFacts
 from statemachine.work.project_versions import PROJECT
 from statemachine.work.window import select_training_window
-from tests.ringrift_cluster.controllers.training.test_state import STORAGE_NODE, StatefulPipeline
+from tests.support.staged_pipelines import STORAGE_NODE, StatefulPipeline
 from tests.support.state_machine import (
     CONFIG,
     add_work,

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.training_needs import find_model_to_continue_training
@@ -18,64 +16,11 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
-from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.models import ModelStatus
 from statemachine.settings import Retention
-from statemachine.settings.game_configs import Stage, Step
-from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Evidence, Output
-from tests.support.fleet import Fleet
+from tests.support.staged_pipelines import TEMPLATES, Pipeline
 from tests.support.state_machine import change_setting, digest_of
-
-TEMPLATES = {
-    "shuffle": Template(("shuffle", "{inputs:games}", "{positions_seen}"), outputs=(OutputRule("*", "rows"),)),
-    "fit": Template(("fit", "{each:data}", "{state}"), state=True, outputs=(OutputRule("c", "weights"),)),
-    "pack": Template(("pack", "{weights}"), outputs=(OutputRule("net", "model"),)),
-}
-OUTPUT_KINDS = {"shuffle": ("rows", "rows", "rows"), "training": ("log", "weights", TRAINING_STATE), "pack": ("model",)}
-
-
-class Pipeline(Fleet):
-    """A fleet with one config, whose candidates win `score` quarters of their games against other models."""
-
-    def __init__(self, score: int, promote: str = "test") -> None:
-        super().__init__(score=lambda work: 4 if "random" in work or "validation" in work else score)
-        (self.key, config), *others = self.state.configs().items()
-        self.apply(*(change_setting(f"config/{key}", replace(other, enabled=False)) for key, other in others))
-        config = replace(
-            config,
-            steps=(Step("shuffle", Stage("shuffle")),),
-            training=replace(config.training, stage=Stage("fit")),
-            after_training=(Step("pack", Stage("pack")),),
-            gate=replace(config.gate, promote=promote),
-        )
-        self.apply(*(change_setting(f"template/{name}", template) for name, template in TEMPLATES.items()))
-        self.apply(change_setting(f"config/{self.key}", config))
-
-    def result(self, job: Job) -> CompleteJob:
-        if job.work_type not in OUTPUT_KINDS:
-            return super().result(job)
-        kinds = enumerate(OUTPUT_KINDS[job.work_type])
-        outputs = tuple(Output(f"{n}.bin", digest_of(f"{job.work} {n}"), 10, kind) for n, kind in kinds)
-        return CompleteJob(job.job, job.fence, outputs=outputs)
-
-    def run_until(self, condition: Callable[[], object]) -> None:
-        for _ in range(400):
-            if condition():
-                assert not self.refused
-                return
-            self.run_round()
-        pytest.fail("the pipeline stalled")
-
-    def trained(self, key: str = "") -> list[Model]:
-        models = (self.state.models[digest] for _, digest in self.state.index.models.get(key or self.key, ()))
-        return [model for model in models if model.work.startswith("training-")]
-
-    def inputs(self, work: str) -> dict[str, str]:
-        return {file.name: file.digest for file in self.state.work[work].spec.inputs}
-
-    def stored_states(self) -> set[str]:
-        expired = {digest for digest, _ in find_expired_artifacts(self.state)}
-        return {row.digest for row in self.state.artifacts.values() if row.kind == TRAINING_STATE} - expired
 
 
 def test_training_continues_from_its_state_although_every_candidate_is_rejected() -> None:

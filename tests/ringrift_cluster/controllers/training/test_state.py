@@ -6,77 +6,21 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
-from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
+from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
-from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
+from statemachine.commands.artifacts import AddHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.commands.peers import JoinPeer, LeavePeer, RemovePeer
+from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.work import CancelWork
-from statemachine.schema.artifacts import TRAINING_STATE
-from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Evidence, PeerFacts
-from tests.ringrift_cluster.controllers.training.test_stages import TEMPLATES, Pipeline
+from tests.support.staged_pipelines import STORAGE_NODE, TEMPLATES, StatefulPipeline
 from tests.support.state_machine import change_setting, digest_of
-
-STORAGE_NODE = JoinPeer("nas", 1, "boot-nas", "follower", "http://nas", PeerFacts())
-
-
-class StatefulPipeline(Pipeline):
-    """A pipeline whose training jobs can be stopped, and whose files can be moved to a node that is switched off."""
-
-    stops_training = False
-
-    def result(self, job: Job) -> CompleteJob:
-        result = super().result(job)
-        if job.work_type == "training" and self.stops_training:
-            outputs = tuple(output for output in result.outputs if output.kind != TRAINING_STATE)
-            return replace(result, outputs=outputs, stopped=True)
-        return result
-
-    def train(self, count: int, key: str = "") -> list[Model]:
-        self.run_until(lambda: len(self.trained(key)) >= count)
-        return self.trained(key)
-
-    def next_training(self, key: str = "") -> Work:
-        self.run_until(lambda: self.state.index.unique.get(f"training/{key or self.key}"))
-        return self.state.work[self.state.index.unique[f"training/{key or self.key}"]]
-
-    def next_state(self, key: str = "") -> str | None:
-        return self.inputs(self.next_training(key).work).get("state")
-
-    def lose(self, *digests: str) -> None:
-        self.apply(*(DropHolder(digest, name) for digest in digests for name in self.names))
-
-    def switch_off(self, *digests: str) -> None:
-        self.apply(STORAGE_NODE, *(AddHolder(digest, "nas") for digest in digests), LeavePeer("nas", 1))
-        self.lose(*digests)
-
-    def idle(self, duration_ms: int) -> None:
-        """Let time pass without running a controller or a job."""
-        end_ms = self.state.now_ms + duration_ms
-        while self.state.now_ms < end_ms:
-            self.send_heartbeats(5_000)
-
-    def state_alert(self) -> str:
-        alarms = find_state_alerts(self.state)
-        return "".join(alarm.sentence for alarm in alarms if alarm.kind == "training_state_unavailable")
-
-    def assert_training_waits(self) -> None:
-        model_count = len(self.trained())
-        for _ in range(25):
-            self.run_round()
-        config = self.state.configs()[self.key]
-        assert self.state.totals[self.key].untrained_game_count >= config.training.games_between
-        assert (len(self.trained()), find_unfinished_training_item(self.state, self.key)) == (model_count, None)
-        assert self.key in self.state_alert()
 
 
 def states_of(models: list[Model]) -> list[str]:

@@ -24,8 +24,8 @@ from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Evidence
-from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
 from tests.statemachine.test_recovery import FIRST
+from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import change_setting, digest_of
 
 

@@ -10,8 +10,8 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Output
-from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
 from tests.support.fleet import POLICIES
+from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import change_setting
 
 
