@@ -92,7 +92,7 @@ class StorageStatus(Struct, frozen=True):
     last_error: str = ""
     #: Number of retained files that belong to other clusters, by location: this node, and the bucket that it audits.
     orphans: dict[str, int] = {}
-    #: The last error for each node to which this node's uploads keep failing.
+    #: The last error for each node or bucket to which this node's uploads keep failing.
     failing_uploads: dict[str, str] = {}
 
 

@@ -1,4 +1,4 @@
-"""Tracks the nodes to which this node's uploads keep failing, and the nodes that have no room for a file."""
+"""Tracks the targets to which this node's uploads keep failing, and the nodes that have no room for a file."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from executors.storage.limits import PeerBackoff
 
-#: Uploads to a node count as failing once their consecutive failures span this long, which outlasts a restart.
+#: Uploads to a target count as failing once their consecutive failures span this long, which outlasts a restart.
 FAILING_AFTER_S = 60.0
-#: Failures are forgotten after this long without a further attempt, because the copies are no longer needed.
+#: Failures are forgotten after this long without a further attempt, unless a failed copy is still needed.
 FORGET_AFTER_S = 300.0
 
 
@@ -17,15 +17,25 @@ class _FailureStreak:
     first_s: float
     last_s: float
     error: str
-    #: The size of the file for which the target had no room, or 0 if the last failure had another cause.
+    #: The size of the last file that failed, or 0 if its size cannot have been the cause.
     refused_bytes: int
 
 
 class UploadFailures:
-    """The consecutive failed uploads to each node. All times are monotonic."""
+    """The consecutive failed uploads to each node or bucket. All times are monotonic."""
 
     def __init__(self) -> None:
         self._streaks: dict[str, _FailureStreak] = {}
+        self._targets_to_retry: set[str] = set()
+
+    @property
+    def is_retry_pending(self) -> bool:
+        return not self._targets_to_retry.isdisjoint(self._streaks)
+
+    def set_targets_to_retry(self, targets: set[str], now_s: float) -> None:
+        """Keep the failures of these targets, however long their next attempt is delayed."""
+        self._streaks = self._find_recent_streaks(now_s)
+        self._targets_to_retry = targets
 
     def record_failure(self, target: str, error: str, now_s: float, refused_bytes: int = 0) -> None:
         self._streaks = self._find_recent_streaks(now_s)
@@ -38,12 +48,16 @@ class UploadFailures:
             del self._streaks[target]
 
     def find_failing_targets(self, now_s: float) -> dict[str, str]:
-        """Return the last error for each node to which uploads keep failing."""
+        """Return the last error for each target to which uploads keep failing."""
         streaks = sorted(self._find_recent_streaks(now_s).items())
         return {target: streak.error for target, streak in streaks if streak.last_s - streak.first_s >= FAILING_AFTER_S}
 
     def _find_recent_streaks(self, now_s: float) -> dict[str, _FailureStreak]:
-        return {target: streak for target, streak in self._streaks.items() if now_s - streak.last_s < FORGET_AFTER_S}
+        return {
+            target: streak
+            for target, streak in self._streaks.items()
+            if target in self._targets_to_retry or now_s - streak.last_s < FORGET_AFTER_S
+        }
 
 
 class RoomRefusals:

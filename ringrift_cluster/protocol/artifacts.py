@@ -119,6 +119,8 @@ class SyncStatus(Struct, frozen=True):
     lost_files: int | None = None
     #: The storage nodes that cannot accept a missing replica, and why.
     obstacle: str = ""
+    #: The headlines of the alerts `uploads_failing` and `storage_failing`, which name a node and its error.
+    failures: tuple[str, ...] = ()
 
 
 class Sync(Struct, frozen=True, forbid_unknown_fields=True):

@@ -47,6 +47,7 @@ class ObjectStoreUploader:
     async def verify_and_upload(self, copy: PlannedCopy) -> bool:
         """Verify a local file and upload it. Return whether the upload succeeded."""
         object_store, backoff = self._object_store, self._transfers.backoff
+        failures = self._transfers.upload_failures
         path = self._store.blobs.path_for_digest(copy.digest)
         with (
             self._store.blobs.pin_files([copy.digest]),
@@ -65,10 +66,13 @@ class ObjectStoreUploader:
                 return False  # The file was evicted in the meantime.
             except BlobError as error:
                 backoff.record_failure(object_store.name)
+                # A bucket or its proxy may refuse only large files, so a smaller upload does not prove a recovery.
+                failures.record_failure(object_store.name, str(error), self._transfers.clock_s(), copy.size_bytes)
                 self._fail(str(error))
                 log.warning("event=store_waits digest=%s store=%s error=%s", copy.digest, object_store.name, error)
                 return False
         backoff.record_success(object_store.name)
+        failures.record_success(object_store.name, copy.size_bytes)
         await self._replica.propose([AddHolder(copy.digest, object_store.name)])
         self.stored += 1
         return True

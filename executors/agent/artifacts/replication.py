@@ -276,6 +276,8 @@ class ArtifactReplicator:
         self._last_attempt_s = {key: time_s for key, time_s in self._last_attempt_s.items() if key in planned}
         self._unreachable_since_s = {key: time_s for key, time_s in self._unreachable_since_s.items() if key in planned}
         self.queue.forget_failures_except(planned)
+        targets_to_retry = {target for _, target in self._last_attempt_s}
+        self._transfers.upload_failures.set_targets_to_retry(targets_to_retry, self._transfers.clock_s())
         planned.clear()
 
     def _may_reach_a_source(self, copy: PlannedCopy) -> bool:

@@ -115,8 +115,9 @@ class StorageService:
         self._staged: dict[str, float] = {}
         self._has_staged = asyncio.Event()
         self._last_error = ""
-        #: Whether an error occurred during the current check.
+        #: Whether an error occurred since the end of the last pass over all files.
         self._failed = False
+        self._is_listing_incomplete = False
 
     def status(self) -> StorageStatus:
         blobs, transfers = self._store.blobs, self._transfers
@@ -252,9 +253,16 @@ class StorageService:
             await asyncio.sleep(self._store.options.storage_every_s)  # The used space is unknown before a listing.
 
     def _record_storage_error(self, message: str) -> None:
-        """Show an error in the storage status until a complete check succeeds."""
+        """Show an error in the storage status until the storage tasks have recovered."""
         self._last_error = message
         self._failed = True
+
+    def _clear_error_if_recovered(self) -> None:
+        """After a pass over all files, clear the error unless a task has failed again or still awaits its retry."""
+        is_copy_pending = self.replicator.queue.is_retrying or self._transfers.upload_failures.is_retry_pending
+        if not (self._failed or is_copy_pending or self._is_listing_incomplete):
+            self._last_error = ""
+        self._failed = False
 
     async def _report_transfer_results(self) -> None:
         transfers = self._transfers
@@ -319,26 +327,27 @@ class StorageService:
             self.replicator.restart_planning()
         if is_forced or now - self._listed_s >= rules.manifest_age_ms / 1000:
             self._listed_s = now
+            self._is_listing_incomplete = True
             try:
                 await self.inventory.reconcile()
             except ReplicaError:
                 self._listed_s = float("-inf")  # Retry at the next check, because orphan handling needs a listing.
                 raise
+            self._is_listing_incomplete = False
         await self._restore_orphans_and_write_metadata()
         await self.inventory.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested
         is_plan_due = now - self._planned_s >= rules.collect_ms / 1000
         if is_forced or is_audit_requested or self.replicator.next_batch_offset or is_plan_due:
             self._planned_s = now
-            self._failed = False
             await self.replicator.replicate_next_batch(rules, push_immediately=is_forced)
             while is_forced and self.replicator.next_batch_offset:
                 # The newest files come last in the plan, and a machine that is about to stop has no second chance.
                 await self.replicator.replicate_next_batch(rules, push_immediately=True)
             if self.audit is not None:
                 await self.audit.run_if_due(rules.store_audit_ms / 1000, skip_backoff=is_forced)
-            if not self._failed and not self.replicator.queue.is_retrying:
-                self._last_error = ""
+            if not self.replicator.next_batch_offset:
+                self._clear_error_if_recovered()
         if now - self._new_files_planned_s >= rules.collect_ms / 1000 / NEW_FILE_CHECKS_PER_PASS:
             self._new_files_planned_s = now
             await self.replicator.replicate_new_files(rules)

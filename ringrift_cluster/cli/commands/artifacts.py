@@ -131,6 +131,8 @@ def _format_sync_status(value: SyncStatus) -> Iterable[Printable]:
     yield join_styled(style_state(value.state), f": {lost}{missing}{_format_next_page_hint(value.next)}")
     if value.obstacle:
         yield f"! storage nodes cannot accept copies: {value.obstacle}; restore those nodes, or add a storage node"
+    for failure in value.failures:
+        yield f"! {failure}"
     if value.missing:
         yield Table.from_objects(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
     problems = [(digest, "lost: no available node has a copy") for digest in value.lost]

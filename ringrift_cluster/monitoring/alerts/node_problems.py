@@ -14,6 +14,7 @@ from statemachine.work.availability import REACHABLE
 
 #: Maximum number of further nodes that an alert names. The rest are only counted.
 MAX_NAMED = 5
+TRANSFER_PROBLEMS = (NodeProblemCode.UPLOADS_FAILING, NodeProblemCode.STORAGE_FAILING)
 
 
 #: The condition of each code that a node can report.
@@ -25,7 +26,7 @@ _CONDITIONS = {
     ),
     NodeProblemCode.RAFT_DISK: "The disk of a voter's Raft log is nearly full, or a snapshot cannot be written.",
     NodeProblemCode.CHANGES_DROPPED: "A voter has dropped changes to the cluster state because of a bug.",
-    NodeProblemCode.UPLOADS_FAILING: "The uploads from one node to another have failed for at least a minute.",
+    NodeProblemCode.UPLOADS_FAILING: "A node's uploads to another node or a bucket have failed for at least a minute.",
     NodeProblemCode.STORAGE_FAILING: "A node has failed to store, fetch or copy files for 5 minutes.",
 }
 NODE_PROBLEM_KINDS = {code: AlertKind(code.value, _CONDITIONS[code]) for code in NodeProblemCode}
@@ -48,7 +49,7 @@ def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
 
 def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
     """A transfer problem often ends when another node recovers, and a silent node cannot withdraw its report."""
-    if code in (NodeProblemCode.UPLOADS_FAILING, NodeProblemCode.STORAGE_FAILING):
+    if code in TRANSFER_PROBLEMS:
         return peer.status is PeerStatus.ALIVE
     return peer.status in REACHABLE
 
