@@ -12,12 +12,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from executors.backoff import Backoff
+from statemachine.replica import ReplicaError
 
 log = logging.getLogger("ringrift.supervise")
 
 BACKOFF = Backoff(0.2, 30.0)
 #: A run that lasts this long counts as healthy and resets the backoff.
 HEALTHY_RUN_S = 60.0
+#: A task raises an alert after this many failures without a success.
+PERSISTENT_FAILURE_COUNT = 5
 
 
 @dataclass
@@ -36,25 +39,42 @@ class TaskReport:
     failed_rounds: int = 0
     #: The task's current or planned action and its reason, if the task reports one.
     does: str = ""
+    #: The failures since the last success. Errors of the replica do not count, because a leader change causes them.
+    consecutive_failures: int = 0
+    #: The last of those errors, once there are `PERSISTENT_FAILURE_COUNT`.
+    persistent_error: str = ""
 
-    def record_success(self, wall_s: float) -> None:
-        """Record a successful iteration."""
+    def record_success(self, wall_s: float, *, was_skipped: bool = False) -> None:
+        """Record an iteration without an error. An iteration that skipped its work does not end an alert."""
         self.running, self.last_error, self.last_run_s = True, "", wall_s
         self.rounds += 1
+        if not was_skipped:
+            self._forget_failures()
 
     def record_failure(self, error: Exception) -> None:
         """Record a failed iteration, after which the task continues."""
         self.last_error = f"{type(error).__name__}: {error}"
         self.failed_rounds += 1
+        if not isinstance(error, ReplicaError):
+            self.consecutive_failures += 1
+            if self.consecutive_failures >= PERSISTENT_FAILURE_COUNT:
+                self.persistent_error = self.last_error
 
     def mark_healthy(self, failed_rounds_at_start: int) -> None:
         """Clear the last error after a healthy run, unless an iteration has failed since the run started."""
         if self.failed_rounds == failed_rounds_at_start:
             self.last_error = ""
+            # A task that records no iterations has no other sign of success.
+            if not self.rounds:
+                self._forget_failures()
 
     def mark_idle(self) -> None:
         """Mark the task as idle because another node is currently responsible for its work."""
         self.running, self.last_error = False, ""
+        self._forget_failures()
+
+    def _forget_failures(self) -> None:
+        self.consecutive_failures, self.persistent_error = 0, ""
 
     @property
     def success_rate(self) -> float:

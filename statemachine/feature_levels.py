@@ -318,3 +318,9 @@ VERSIONED_CLIENTS = 7
 STDIO_FILES = 7
 #: Of a batch of commands that ask for the next free slot, only the first gets that precedence.
 COMMAND_BATCHES = 7
+#: A disabled promotion controller keeps testing candidates, and withholds only the replacement of a champion.
+MANUAL_PROMOTIONS = 7
+#: The state records when each stage last made progress, and when the cluster was last resumed.
+PROGRESS_TIMES = 7
+#: Nodes report their controllers and other background tasks that keep failing.
+FAILING_TASKS = 7

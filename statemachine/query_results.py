@@ -42,6 +42,10 @@ class Alarm(Struct, frozen=True):
     config: str = ""
     #: For an alert about failed work that can be dismissed, the work item that failed last.
     work: str = ""
+    #: For `voter_silent` and `node_degraded`, the affected node.
+    node: str = ""
+    #: Whether the cluster or the responding node has stopped, or one more failure of a voter stops the cluster.
+    critical: bool = False
 
     @classmethod
     def of(

@@ -34,7 +34,7 @@ from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
-from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
+from ringrift_cluster.monitoring.alerts.summary import AlertSummary, AlertSummaryCache, find_health_alerts
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import RatingCache
@@ -50,6 +50,7 @@ from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaStatus
+from statemachine.state import State
 from statemachine.types import Beat
 
 #: Upper bounds of the latency histogram's buckets, in seconds.
@@ -105,6 +106,8 @@ class NodeProcessControl:
     #: Seconds since the last iteration of each essential loop (consensus, http, agent).
     loop_ages: Callable[[], Mapping[str, float]] = dict
     loops: Callable[[], Mapping[str, LoopStatus]] = dict
+    #: The last error of each background task that keeps failing, by task name.
+    failing_tasks: Callable[[], Mapping[str, str]] = dict
     #: Additional values for /metrics, by unprefixed name. The names of counters end in _total.
     counters: Callable[[], Mapping[str, float]] = dict
     #: A description of what --insecure exposes to the network.
@@ -238,6 +241,12 @@ class Services:
         self.alert_summary = AlertSummaryCache(self.extensions.alert_sources)
         if self.token or self.guarded:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)
+
+    def summarize_alerts(self, state: State) -> AlertSummary:
+        """Return the cluster's alerts for `/status`, the metrics and the webhook, which only display or filter them."""
+        summary = self.alert_summary.get_summary(state)
+        health_alerts = find_health_alerts(state, self.replica.status(), self.process.failing_tasks())
+        return AlertSummary(summary.stalled, (*health_alerts, *summary.alerts, *self.trends()))
 
     def get_replica_status(self) -> ReplicaStatus:
         """Return the status of the replica, and whether its process is stopping."""

@@ -30,6 +30,7 @@ from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majori
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.input_watcher import InputWatcher
+from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
@@ -103,6 +104,7 @@ class _ControllerRunResult(NamedTuple):
     has_persistent_rejection: bool
     command_count: int
     inputs: QueryInputs
+    was_paused: bool
 
 
 class ControllerManager:
@@ -162,7 +164,7 @@ class ControllerManager:
                 report.record_failure(error)
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
-            report.record_success(self._wall_s())
+            report.record_success(self._wall_s(), was_skipped=run.was_paused)
             has_backlog = run.command_count >= MAX_BATCH_COMMANDS and not run.has_persistent_rejection
             if has_backlog:
                 await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * run.duration_s))
@@ -180,22 +182,22 @@ class ControllerManager:
         """Run a controller once and propose its commands."""
         report = self.reports[name]
 
-        def decide(state: State) -> tuple[bool, list[Command], float]:
+        def decide(state: State) -> tuple[bool, bool, list[Command], float]:
             start_s = self._monotonic_s()
             enabled = state.controller(name).enabled
             paused = state.is_paused and name not in RUN_WHILE_PAUSED
-            commands = policy(state) if enabled and not paused else []
-            return enabled, commands, self._monotonic_s() - start_s
+            commands = policy(state) if not paused and not find_disabled_controller(state, name) else []
+            return enabled, paused, commands, self._monotonic_s() - start_s
 
         read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
-        (report.enabled, commands, duration_s), inputs = read_result.value
+        (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
         index = read_result.index
         has_persistent_rejection = False
         for batch in self._batch_commands(name, commands):
             index, codes = await self._propose_batch(name, batch)
             if not STALE_STATE_CODES.issuperset(codes):
                 has_persistent_rejection = True
-        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands), inputs)
+        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands), inputs, was_paused)
 
     def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
         encoded_commands = self._encode_commands(name, commands)

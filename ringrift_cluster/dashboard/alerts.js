@@ -1,11 +1,11 @@
-// Collects the conditions that need an operator's attention, each with a title and advice.
+// Displays the server's alerts, each with a title and advice.
 
 import { h } from "./dom.js";
 import { parseAddress, withParams } from "./address.js";
 import { toneIcon } from "./badges.js";
 import { withJobLinks } from "./job_names.js";
-import { hasScope, store, toLocalTime } from "./polling.js";
-import { capitalize, capitalizeMessage, formatList, formatTime, pluralize } from "./text.js";
+import { hasScope, store } from "./polling.js";
+import { capitalize, capitalizeMessage } from "./text.js";
 
 // Further alerts are shown on request, so that they do not push the configs off the screen.
 const MAX_SHOWN_ALERTS = 4;
@@ -14,7 +14,8 @@ const MAX_SHOWN_ALERTS = 4;
 const ALERT_VIEWS = {
   dead_letters: ["#items?status=failed", "Show the failed work items"], failing_selfplay: ["#jobs?status=failed&work_type=selfplay", "Show the failed jobs"],
   failed_tests: ["#tests", "Show the tests"], starved: ["#items?status=pending", "Show the pending work items"], idle_gpus: ["#nodes?sort=utilization", "Show the nodes"],
-  gpu_faults: ["#nodes", "Show the nodes"],
+  gpu_faults: ["#nodes", "Show the nodes"], node_unreachable: ["#nodes?state=unreachable", "Show the nodes"],
+  voter_silent: ["#cluster", "Show the voters"], cluster_paused: ["#pause", "Resume …"],
 };
 
 function findAlertView(kind, config) {
@@ -24,60 +25,20 @@ function findAlertView(kind, config) {
   return [withParams(path, { ...params, config }), title];
 }
 
-/**
- * Return the voters that are down. Only the leader is in contact with all voters, so other nodes use the heartbeats in
- * the cluster state.
- */
-function unreachableVoters({ voters, voters_heard: contacts, is_leader: isLeader, leader_id: leader, node_id: localNode }) {
-  const liveVoters = isLeader ? contacts : store.nodes?.summary.live_voters ?? voters;
-  return voters.filter((voter) => !liveVoters.includes(voter) && voter !== leader && voter !== localNode);
-}
-
-function addVoterAlert(addAlert, status) {
-  const unreachable = unreachableVoters(status);
-  // Without a leader, the outage banner names the voters.
-  if (!unreachable.length || !status.leader_id) return;
-  const margin = status.voters.length - unreachable.length - (Math.floor(status.voters.length / 2) + 1);
-  addAlert(`${unreachable.length === 1 ? "Voter" : "Voters"} ${formatList(unreachable)} ${unreachable.length === 1 ? "is" : "are"} unreachable`,
-    `${margin > 0 ? `The quorum tolerates ${pluralize(margin, "more voter failure")}` : "One more voter failure stops the cluster"}. Restart each unreachable voter.`,
-    { critical: margin <= 0, view: ["#cluster", "Show the voters"] });
-}
-
-function addNodeAlerts(addAlert, status) {
-  const { unreachable: lastHeartbeats = {}, missing = [] } = store.nodes?.summary ?? {};
-  const downVoters = unreachableVoters(status);
-  const unreachable = Object.keys(lastHeartbeats).filter((name) => !downVoters.includes(name));
-  if (unreachable.length) {
-    const since = formatTime(toLocalTime(Math.min(...unreachable.map((name) => lastHeartbeats[name]))));
-    addAlert(`No heartbeat from ${formatList(unreachable)} since ${since}`,
-      (downVoters.length ? "A node that was connected to an unreachable voter misses heartbeats until it has reconnected. " : "") +
-      "Jobs on an unreachable node are rescheduled on other nodes. Check that the machine is up, then restart its node. To restart it over SSH, run `ringrift-node fleet update --restart`.",
-      { view: ["#nodes?state=unreachable", "Show the nodes"] });
-  }
-  if (missing.length) addAlert(`${formatList(missing)} should be running a node but ${missing.length === 1 ? "is" : "are"} not`, `To start a node, run \`ringrift-node fleet install ${missing[0]}\`.`);
-}
+// Without a leader, the outage banner shows these conditions.
+const BANNER_KINDS = ["no_leader", "voter_silent"];
 
 /** Return all alerts as {title, advice, critical, view, work}, most severe first. `work` is the item that failed last. */
 export function collectAlerts() {
   const { status } = store;
-  const alerts = [];
-  if (!status) return alerts;
-  const addAlert = (title, advice = "", options = {}) => title && alerts.push({ title, advice, ...options });
-  addAlert(status.halted, "See the node log for details. Restarting the node is not enough to fix this error.", { critical: true });
-  addVoterAlert(addAlert, status);
-  addAlert(status.read_only);
-  if (status.paused) addAlert(`The cluster is paused: ${status.pause_reason || "no reason given"}`, "", { view: ["#pause", "Resume …"] });
-  if (status.stalled && !status.paused) addAlert("Work items are pending, but no jobs are running", status.stalled.sentence);
-  addNodeAlerts(addAlert, status);
+  if (!status) return [];
   // A follower records no metrics history, so alerts derived from the history arrive with the voter's response.
-  const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])];
-  for (const [message, { headline, kind, work, config }] of new Map(alarms.map((alarm) => [alarm.sentence, alarm]))) {
+  const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])].filter(({ kind }) => status.leader_id || !BANNER_KINDS.includes(kind));
+  const alerts = [...new Map(alarms.map((alarm) => [alarm.sentence, alarm]))].map(([message, { headline, kind, work, config, critical }]) => {
     const title = headline && message.startsWith(headline) ? headline : message;
-    addAlert(capitalizeMessage(title), message.slice(title.length).replace(/^[;:,.\s]+/, ""), { view: findAlertView(kind, config), work });
-  }
-  const complaints = status.complaints.filter((text) => !alarms.some((alarm) => alarm.sentence.includes(text)));
-  for (const message of [status.exposure, ...complaints, ...Object.values(status.refused)]) addAlert(capitalizeMessage(message));
-  return alerts;
+    return { title: capitalizeMessage(title), advice: message.slice(title.length).replace(/^[;:,.\s]+/, ""), critical, view: findAlertView(kind, config), work };
+  });
+  return alerts.sort((first, second) => second.critical - first.critical);
 }
 
 /** Split advice before each clause that recommends a command. A program's own error stays as it is. */

@@ -136,6 +136,14 @@ def build_fleet_view(state: State) -> Fleet:
     return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.untracked_machines(state.rentals, machines))
 
 
+def list_machines_without_node(state: State) -> list[str]:
+    """Return the machines whose node should run but has not joined or has left. The autoscaler watches rented ones."""
+    machines = state.machines()
+    names = [name for name, machine in machines.items() if machine.rented is None and should_run_node(machine)]
+    nodes = dict(_match_machines_to_nodes(machines, state.peers)) if names else {}
+    return [name for name in names if name not in nodes or nodes[name].left]
+
+
 def _match_machines_to_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
     """Yield each machine's node: the node with the same name, or else the only unmatched node at its address."""
     matched_by_name = {name: peers[name] for name in machines if name in peers}

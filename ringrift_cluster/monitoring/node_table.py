@@ -59,7 +59,6 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
                 unreachable += row.capacity
     alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
     with_address = (peer for peer in sorted(alive, key=lambda peer: peer.peer not in voters) if peer.address)
-    machines = inventory.build_fleet_view(state).machines
     return rows, NodeSummary(
         at_ms=state.now_ms,
         capacity=Capacity(
@@ -77,7 +76,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
             for peer in peers
             if peer.status is not PeerStatus.ALIVE and not peer.may_be_absent
         },
-        missing=[machine.name for machine in machines if machine.state.startswith(("no node", "left"))],
+        missing=inventory.list_machines_without_node(state),
         live_voters=[peer.peer for peer in alive if peer.peer in voters],
         addresses={peer.peer: peer.address for peer in islice(with_address, MAX_ADDRESSES)},
     )

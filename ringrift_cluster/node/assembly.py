@@ -122,8 +122,9 @@ class NodeAssembly:
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
         yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")
         if config.alert_url is not None:
-            webhook, sources = config.alert_url.get_secret_value(), services.extensions.alert_sources
-            notifier = AlertNotifier(replica, webhook, config.url, services.trends, extension_sources=sources)
+            notifier = AlertNotifier(
+                replica, config.alert_url.get_secret_value(), config.url, services.summarize_alerts
+            )
             yield SupervisedTask("alerts", notifier.run)
         yield AgentComponent(agents.local, shutdown, config.data_dir)
         yield LeadershipComponent(replica, shutdown, config.stop_grace_s / 2)
@@ -173,7 +174,13 @@ class NodeAssembly:
         if self.token is not None or self.auth.used_join_token:
             yield SupervisedTask("badge", partial(self.auth.keep_token_valid, replica))
         collect_problems = partial(self._collect_problems, replica)
-        reporter = NodeProblemReporter(config.node_id, replica, collect_problems, services.files.storage)
+        reporter = NodeProblemReporter(
+            config.node_id,
+            replica,
+            collect_problems,
+            services.files.storage,
+            collect_failing_tasks=self._collect_failing_tasks,
+        )
         yield SupervisedTask("problem reports", reporter.run)
         if sys.stderr.isatty():
             yield SupervisedTask("announcements", partial(announce_events, replica))
@@ -228,6 +235,7 @@ class NodeAssembly:
                 self.shutdown.begin,
                 closing=self.shutdown.has_begun,
                 loops=self._collect_background_task_statuses,
+                failing_tasks=self._collect_failing_tasks,
                 counters=self._collect_metrics,
                 exposure=config.exposure,
                 collect_warnings=lambda: tuple(problem.text for problem in self._collect_problems(replica)),
@@ -270,6 +278,10 @@ class NodeAssembly:
             name: LoopStatus(r.enabled, r.running, r.last_run_s, round(r.success_rate, 1), r.last_error, does=r.does)
             for name, r in reports.items()
         }
+
+    def _collect_failing_tasks(self) -> Mapping[str, str]:
+        reports = [report for part in self.components for report in part.reports.values() if report.enabled]
+        return {report.name: report.persistent_error for report in reports if report.persistent_error}
 
     def _collect_metrics(self) -> Mapping[str, float]:
         """Return the combined metrics of all components."""

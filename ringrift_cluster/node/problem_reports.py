@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from executors.types import StorageStatus
 from statemachine.commands import encode_command
 from statemachine.commands.peers import MAX_NODE_PROBLEMS, ReportNodeProblems
 from statemachine.errors import Rejected
-from statemachine.feature_levels import NODE_PROBLEMS
+from statemachine.feature_levels import FAILING_TASKS, NODE_PROBLEMS
 from statemachine.replica import Replica, ReplicaError
+from statemachine.schema.peers import Peer
 from statemachine.types import NodeProblem, NodeProblemCode
 
 log = logging.getLogger("ringrift.node")
@@ -35,10 +36,12 @@ class NodeProblemReporter:
         collect_problems: Callable[[], Sequence[NodeProblem]],
         read_storage_status: Callable[[], StorageStatus | None],
         monotonic_s: Callable[[], float] = time.monotonic,
+        collect_failing_tasks: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self._node_id = node_id
         self._replica = replica
         self._collect_problems = collect_problems
+        self._collect_failing_tasks = collect_failing_tasks
         self._read_storage_status = read_storage_status
         self._monotonic_s = monotonic_s
         self._reported_s = float("-inf")
@@ -57,11 +60,14 @@ class NodeProblemReporter:
         state = self._replica.live_state()
         if state is None or not state.cluster.supports(NODE_PROBLEMS) or not self._replica.status().ready:
             return
+        errors = sorted(self._collect_failing_tasks().items()) if state.cluster.supports(FAILING_TASKS) else []
+        failing_tasks = tuple((task, _make_storable(error)) for task, error in errors[:MAX_NODE_PROBLEMS])
+        report = ReportNodeProblems(self._node_id, problems, failing_tasks)
         node = state.peers.get(self._node_id)
-        if node is None or not self._is_report_due(node.problems or (), problems):
+        if node is None or not self._is_report_due(node, report):
             return
         try:
-            proposal = await self._replica.propose([encode_command(ReportNodeProblems(self._node_id, problems))])
+            proposal = await self._replica.propose([encode_command(report)])
         except ReplicaError as error:
             log.info("event=problems_not_reported reason=%s", error)
             return
@@ -71,10 +77,14 @@ class NodeProblemReporter:
         else:
             self._reported_s = self._monotonic_s()
 
-    def _is_report_due(self, stored: tuple[NodeProblem, ...], current: tuple[NodeProblem, ...]) -> bool:
-        if [problem.code for problem in stored] != [problem.code for problem in current]:
+    def _is_report_due(self, node: Peer, report: ReportNodeProblems) -> bool:
+        stored_problems, stored_tasks = node.problems or (), node.failing_tasks or {}
+        tasks = dict(report.failing_tasks)
+        has_new_codes = [problem.code for problem in stored_problems] != [problem.code for problem in report.problems]
+        if has_new_codes or stored_tasks.keys() != tasks.keys():
             return True
-        return stored != current and self._monotonic_s() - self._reported_s >= TEXT_UPDATE_INTERVAL_S
+        has_new_texts = stored_problems != report.problems or stored_tasks != tasks
+        return has_new_texts and self._monotonic_s() - self._reported_s >= TEXT_UPDATE_INTERVAL_S
 
     def _collect_storage_problems(self) -> list[NodeProblem]:
         storage = self._read_storage_status() or StorageStatus()

@@ -175,9 +175,9 @@ class Status(Struct, frozen=True):
     totals: dict[str, Totals]
     #: The digest of each config's champion.
     champions: dict[str, str]
-    #: Why no job is running although items are pending.
+    #: Why no job is running although items are pending. This is information, not an alert.
     stalled: Why | None
-    #: Alerts, such as work types that have been pending for minutes with no running job, or permanently failed items.
+    #: The alerts of the cluster and of this node. `status --check` fails if there are any.
     alarms: tuple[Alarm, ...]
     #: The configs in `totals` that are experiment branches rather than independent configs.
     branches: dict[str, BranchOf] = {}
@@ -187,6 +187,8 @@ class Status(Struct, frozen=True):
     champion_names: dict[str, str] = {}
     #: The configs that only play matches, and therefore have no training pipeline.
     evaluation_only_configs: tuple[str, ...] = ()
+    #: False up to release 0.6.0, whose `alarms` omit the pause and the health of voters, nodes and background tasks.
+    lists_all_alerts: bool = False
 
 
 class NotReady(Struct, frozen=True):

@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, NODE_PROBLEMS
-from statemachine.types import Beat, Id, Natural, NodeProblem, PeerFacts, Scope, Short
+from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, FAILING_TASKS, NODE_PROBLEMS
+from statemachine.types import Beat, Id, Natural, NodeProblem, PeerFacts, Scope, Short, Text
+from statemachine.versioned_structs import SinceLevel
 
 MAX_NODE_PROBLEMS = 16
 
@@ -56,6 +57,10 @@ class ReportNodeProblems(BaseCommand, frozen=True, tag="peer.problems"):
 
     peer: Id
     problems: Annotated[tuple[NodeProblem, ...], Meta(max_length=MAX_NODE_PROBLEMS)]
+    #: The name and the last error of each background task that keeps failing.
+    failing_tasks: Annotated[
+        tuple[tuple[Short, Text], ...], Meta(max_length=MAX_NODE_PROBLEMS), SinceLevel(FAILING_TASKS)
+    ] = ()
 
 
 class VouchForPeer(BaseCommand, frozen=True, tag="peer.vouch"):

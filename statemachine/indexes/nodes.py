@@ -52,7 +52,7 @@ class PeerIndexes:
             (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
             (self.departed, new is not None and new.status is not PeerStatus.ALIVE and new.may_be_absent),
             (self.with_orphans, new is not None and bool(new.orphans)),
-            (self.with_problems, new is not None and bool(new.problems)),
+            (self.with_problems, new is not None and bool(new.problems or new.failing_tasks)),
         ):
             if belongs:
                 members.add(key)

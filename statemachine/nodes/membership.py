@@ -206,8 +206,10 @@ def _store_not_ready_code(txn: Txn, peer: str, code: NotReadyCode | None) -> Pee
 
 @handles(ReportNodeProblems)
 def record_node_problems(txn: Txn, cmd: ReportNodeProblems) -> bool:
-    txn.peers.require(cmd.peer)
+    node = txn.peers.require(cmd.peer)
     txn.peers.change(cmd.peer, problems=cmd.problems)
+    if cmd.failing_tasks or node.failing_tasks:
+        txn.peers.change(cmd.peer, failing_tasks=dict(sorted(cmd.failing_tasks)))
     return True
 
 

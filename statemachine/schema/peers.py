@@ -10,6 +10,7 @@ from statemachine.feature_levels import (
     DEAD_NODE_RETENTION,
     DRAIN_START_TIMES,
     EPHEMERAL_NODES,
+    FAILING_TASKS,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
@@ -129,6 +130,8 @@ class Peer(Struct, frozen=True, gc=False):
     problems: Annotated[tuple[NodeProblem, ...] | UnsetType, SinceLevel(NODE_PROBLEMS)] = UNSET
     #: The libraries of the built-in programs that the node lacks, such as `torch`.
     missing_libraries: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LEARNER_TUNING)] = UNSET
+    #: The last error of each controller or other background task that keeps failing on the node.
+    failing_tasks: Annotated[dict[str, str] | UnsetType, SinceLevel(FAILING_TASKS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -120,7 +120,8 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
             by_type.add_metric([work_type, status], count)
     yield by_type
     waited = dict.fromkeys(overview.work_by_type, 0.0)
-    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in alerts if alert.kind == STALLED.name}
+    stalled_work = [alert for alert in alerts if alert.kind == STALLED.name and alert.work_type]
+    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in stalled_work}
     yield build_labelled_gauge(
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
@@ -361,7 +362,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         training_metrics = {name: latest_training_metrics(state, name) for name in overview.champions}
         return (
             overview,
-            call.services.alert_summary.get_summary(state).alerts,
+            call.services.summarize_alerts(state).alerts,
             [get_config_match_results(state, name) for name in rated_configs],
             training_metrics,
         )

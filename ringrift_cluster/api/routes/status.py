@@ -12,6 +12,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.monitoring.alerts import orphans
+from ringrift_cluster.monitoring.alerts.responding_node import find_responding_node_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem
@@ -184,7 +185,7 @@ def build_cluster_status_response(
         # The cluster state has no orphan counts, so a node can report only its own orphans.
         alerts = (*alerts, orphans.build_orphan_alert(storage.orphans))
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
-    return build_struct_from_attributes(
+    response = build_struct_from_attributes(
         Status,
         overview.cluster,
         overview,
@@ -219,11 +220,13 @@ def build_cluster_status_response(
         complaints=services.process.collect_warnings(),
         stalled=stalled,
         alarms=alerts,
+        lists_all_alerts=True,
         branches={
             row.branch: BranchOf(row.spec.parent, row.spec.group, row.status is BranchStatus.RUNNING)
             for row in overview.branches
         },
     )
+    return structs.replace(response, alarms=(*find_responding_node_alerts(response), *alerts))
 
 
 @router.get("/status", dependencies=[READ])
@@ -235,10 +238,9 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
     """
 
     def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:
-        return queries.cluster_overview(state), call.services.alert_summary.get_summary(state)
+        return queries.cluster_overview(state), call.services.summarize_alerts(state)
 
     view, (stalled, alerts) = await read_state(call, read_overview_and_alerts, query)
-    alerts = (*alerts, *call.services.trends())
     return build_cluster_status_response(call.services, view, stalled, alerts, call.index or 0, with_loops=query.loops)
 
 

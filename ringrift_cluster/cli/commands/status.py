@@ -10,25 +10,25 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.older_nodes import add_alerts_of_older_node
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.problems import list_node_problems, list_work_problems
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.monitoring.alerts.availability import VOTER_SILENT, find_voter_alerts
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
-from statemachine.schema.peers import Peer
 
 #: How long `status` waits for a starting node. After that, the reason for the delay is reported.
 STARTUP_WAIT_S = 5.0
-#: Exit code of `status --check` if there is a problem.
+#: Exit code of `status --check` if there is an alert.
 EXIT_ATTENTION = 1
 
 
 def show_cluster_status(
     call: CliContext,
-    check: Annotated[bool, Option("--check", help="Exit with code 1 if any problem needs attention.")] = False,
+    check: Annotated[bool, Option("--check", help="Exit with code 1 if there is an alert.")] = False,
 ) -> None:
     """Show the health of the cluster, the progress of each config, and alerts.
 
@@ -38,20 +38,19 @@ def show_cluster_status(
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
         cluster_status = client.status()
         url = client.session.current_url
-        needs_problems = check or not call.as_json
-        unreachable: list[Peer] = []
-        checked_status = _refresh_reachable_voters(client, cluster_status) if needs_problems else cluster_status
-        if needs_problems and cluster_status.alive_peers < cluster_status.total_peers:
-            peers = [*client.peers(status="dead").peers, *client.peers(status="suspect").peers]
-            unreachable = [peer for peer in peers if not peer.may_be_absent]
+        checked_status = cluster_status
+        if check or not call.as_json:
+            checked_status = _refresh_reachable_voters(client, checked_status)
+            checked_status = _refresh_voter_alerts(checked_status)
+            checked_status = add_alerts_of_older_node(client, checked_status)
 
         def render(_: Status) -> Iterator[Printable]:
             overview = _fetch_overview(client)
             gpus = _fetch_gpus(client) if call.wide else []
-            return call.name_work_in(format_cluster_status(checked_status, overview, url, unreachable, gpus))
+            return call.name_work_in(format_cluster_status(checked_status, overview, url, gpus))
 
         call.emit(cluster_status, render)
-    if check and [*list_node_problems(checked_status, unreachable), *list_work_problems(checked_status)]:
+    if check and checked_status.alarms:
         raise Exit(EXIT_ATTENTION)
 
 
@@ -69,6 +68,13 @@ def _refresh_reachable_voters(client: Client, value: Status) -> Status:
     # The list includes nodes that are still catching up, which do not count toward the quorum.
     reachable = {voter.node_id for voter in voters if voter.state != "silent"}
     return replace(value, voters_heard=tuple(name for name in value.voters if name in reachable))
+
+
+def _refresh_voter_alerts(value: Status) -> Status:
+    """Show the leader's alerts about voters, which another node lists only after `timing.suspect_after_ms`."""
+    silent_voters = set(value.voters) - set(value.voters_heard)
+    others = [alert for alert in value.alarms if alert.kind != VOTER_SILENT.name or alert.node not in silent_voters]
+    return replace(value, alarms=(*find_voter_alerts(value.voters, silent_voters), *others))
 
 
 def _fetch_overview(client: Client) -> Overview | None:

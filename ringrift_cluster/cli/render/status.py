@@ -10,14 +10,15 @@ from ringrift_cluster.cli.render.configs import format_machine_time
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.money import HOUR_MS, format_money
 from ringrift_cluster.cli.render.overview import build_overview_table
-from ringrift_cluster.cli.render.problems import list_node_problems, list_work_problems
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.cli.render.table import Fields, Printable
+from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VOTER_SILENT
+from ringrift_cluster.monitoring.alerts.failing_tasks import TASK_FAILING
+from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
-from statemachine.schema.peers import Peer
 
 #: A node that is this many entries behind, or has had no contact for this long, shows its Raft details.
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
@@ -25,26 +26,20 @@ NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
 MAX_LISTED_QUARANTINED = 5
 #: Maximum number of configs whose bottlenecks are listed. Those that leave machines unused come first.
 MAX_LISTED_BOTTLENECKS = 3
+#: The kinds of alerts with which the cluster is shown as degraded.
+DEGRADING_KINDS = frozenset({VOTER_SILENT.name, NODE_UNREACHABLE.name, NODE_DEGRADED.name, TASK_FAILING.name})
 #: Separates an alert from its advice, which is any later clause with a command.
 ADVICE = re.compile(r"; (?=[^;`]*`ringrift-node )")
 
 
 def format_cluster_status(
-    value: Status,
-    reported: Overview | None,
-    url: str,
-    unreachable_nodes: Sequence[Peer] = (),
-    gpus: Sequence[GpuView] = (),
+    value: Status, reported: Overview | None, url: str, gpus: Sequence[GpuView] = ()
 ) -> Iterator[Printable]:
-    """Yield the summary, the configs and the alerts.
-
-    `reported` is None if the node has sent no overview. `unreachable_nodes` excludes nodes that may be absent.
-    """
+    """Yield the summary, the configs and the alerts. `reported` is None if the node has sent no overview."""
     overview = reported or _build_partial_overview(value)
-    node_problems = list_node_problems(value, unreachable_nodes)
     yield Fields(
         {
-            "Cluster": join_styled(_rate_health(value, node_problems), f": {_summarize_resources(value, overview)}"),
+            "Cluster": join_styled(_rate_health(value), f": {_summarize_resources(value, overview)}"),
             "Work": _summarize_work(value),
             "Dashboard": url,
             **_describe_raft_state(value),
@@ -67,11 +62,14 @@ def format_cluster_status(
         yield ""
         yield style_text(format_count(overview.lost_files, "lost file"), Style.WARNING)
         yield "  No node has a copy. See `ringrift-node artifacts status`."
-    if problems := [*node_problems, *list_work_problems(value)]:
+    if value.stalled is not None and not value.paused:
         yield ""
-        yield style_text(format_count(len(problems), "alert"), Style.BAD)
-        for problem in problems:
-            yield from _format_problem(problem)
+        yield f"No jobs are running: {value.stalled.sentence.splitlines()[0]}"
+    if value.alarms:
+        yield ""
+        yield style_text(format_count(len(value.alarms), "alert"), Style.BAD)
+        for alert in value.alarms:
+            yield from _format_problem(alert.sentence)
 
 
 def _build_partial_overview(value: Status) -> Overview:
@@ -93,12 +91,12 @@ def _build_partial_overview(value: Status) -> Overview:
     return Overview(configs=rows, clock_ms=value.clock_ms)
 
 
-def _rate_health(value: Status, node_problems: Sequence[str]) -> str:
+def _rate_health(value: Status) -> str:
     if value.halted:
         return style_text("halted", Style.BAD)
     if value.leader_id is None:
         return style_text("no leader", Style.BAD)
-    if node_problems:
+    if any(alert.kind in DEGRADING_KINDS for alert in value.alarms):
         return style_text("degraded", Style.WARNING)
     return style_text("paused", Style.WARNING) if value.paused else style_text("healthy", Style.GOOD)
 

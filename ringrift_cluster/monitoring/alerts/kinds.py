@@ -8,6 +8,8 @@ from statemachine.query_results import Alarm, Reason
 
 #: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
 MAX_EXPLAINED = 3
+#: Maximum number of further nodes that an alert names. The rest are only counted.
+MAX_NAMED = 5
 
 
 class AlertKind(NamedTuple):
@@ -28,3 +30,10 @@ class AlertKind(NamedTuple):
     ) -> Alarm:
         """Build an alert. `details` must start with the punctuation that separates it from the headline."""
         return Alarm.of(self.name, count, headline, details, work_type=work_type, waited_ms=waited_ms, reasons=reasons)
+
+
+def format_other_nodes(nodes: list[str]) -> str:
+    if not nodes:
+        return ""
+    remainder = f" and {len(nodes) - MAX_NAMED} more" if len(nodes) > MAX_NAMED else ""
+    return f" (also affected: {', '.join(nodes[:MAX_NAMED])}{remainder})"

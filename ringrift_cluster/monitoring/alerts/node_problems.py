@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_nodes
 from statemachine.query_results import Alarm
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.peers import Peer, PeerStatus
@@ -12,10 +12,7 @@ from statemachine.state import State
 from statemachine.types import NodeProblemCode, NotReadyCode
 from statemachine.work.availability import REACHABLE
 
-#: Maximum number of further nodes that an alert names. The rest are only counted.
-MAX_NAMED = 5
 TRANSFER_PROBLEMS = (NodeProblemCode.UPLOADS_FAILING, NodeProblemCode.STORAGE_FAILING)
-
 
 #: The condition of each code that a node can report.
 _CONDITIONS = {
@@ -43,7 +40,7 @@ def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
     for code, texts_by_node in sorted(texts_by_code.items()):
         first_node, *other_nodes = texts_by_node
         # The webhook receives only the headline, so the headline includes the advice.
-        headline = f"node {first_node}: {'; '.join(texts_by_node[first_node])}{_format_other_nodes(other_nodes)}"
+        headline = f"node {first_node}: {'; '.join(texts_by_node[first_node])}{format_other_nodes(other_nodes)}"
         yield NODE_PROBLEM_KINDS[code].build_alert(len(texts_by_node), headline)
 
 
@@ -52,13 +49,6 @@ def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
     if code in TRANSFER_PROBLEMS:
         return peer.status is PeerStatus.ALIVE
     return peer.status in REACHABLE
-
-
-def _format_other_nodes(nodes: list[str]) -> str:
-    if not nodes:
-        return ""
-    remainder = f" and {len(nodes) - MAX_NAMED} more" if len(nodes) > MAX_NAMED else ""
-    return f" (also affected: {', '.join(nodes[:MAX_NAMED])}{remainder})"
 
 
 NOT_READY = AlertKind("not_ready", "Reachable nodes do not accept jobs, for example because of low disk space.")

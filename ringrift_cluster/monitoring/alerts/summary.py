@@ -1,31 +1,62 @@
-"""Collects and caches the alerts derived from the cluster state. Alerts based on metric history are in `trends`."""
+"""Builds the list of the cluster's alerts, and caches the alerts that depend only on the cluster state."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts import current
+from ringrift_cluster.monitoring.alerts import availability, current
 from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
+from ringrift_cluster.monitoring.alerts.failing_tasks import find_failing_task_alerts
 from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_node_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.query_results import Alarm, Why
+from statemachine.replica import ReplicaStatus
+from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
 AlertSource = Callable[[State], Iterable[Alarm]]
 
 
 def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource] = ()) -> tuple[Alarm, ...]:
-    """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
+    """Return the alerts that depend only on the cluster state, and may be cached."""
     return (
         *find_late_work_alerts(state),
         *find_failed_start_alerts(state),
         *current.find_state_alerts(state),
         *(alert for source in extension_sources for alert in source(state)),
         *find_idle_gpu_alerts(state),
+        *find_missing_node_alerts(state),
     )
+
+
+def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: Mapping[str, str]) -> Iterator[Alarm]:
+    """Yield the alerts that are never cached, because the cache's clock stops when the cluster has no leader."""
+    if status.leader_id is None:
+        yield availability.build_no_leader_alert(status.node_id)
+    silent_voters = [name for name in status.voters if _is_voter_silent(state, status, name)]
+    yield from availability.find_voter_alerts(status.voters, silent_voters)
+    if state.index.peers_by_status[PeerStatus.ALIVE] + len(state.index.departed) < len(state.peers):
+        yield from availability.find_unreachable_node_alerts(state.peers.values(), silent_voters, state.now_ms)
+    # A silent node cannot withdraw its report, and its controllers have moved to another leader.
+    nodes = [state.peers[name] for name in state.index.with_problems if name not in silent_voters]
+    reported_tasks = {node.peer: node.failing_tasks or {} for node in nodes if node.status is PeerStatus.ALIVE}
+    yield from find_failing_task_alerts({**reported_tasks, status.node_id: own_failing_tasks})
+    if state.cluster.paused:
+        yield availability.build_pause_alert(state.cluster.pause_reason)
+
+
+def _is_voter_silent(state: State, status: ReplicaStatus, voter: str) -> bool:
+    if voter in (status.node_id, status.leader_id):
+        return False
+    if status.role == "leader" or (status.votes and status.leader_id is None):
+        return voter not in status.voters_heard
+    # Only the leader is in contact with all voters, so the other nodes use the heartbeats.
+    node = state.peers.get(voter)
+    return voter not in status.voters_heard if node is None else node.status is not PeerStatus.ALIVE
 
 
 class AlertSummary(NamedTuple):

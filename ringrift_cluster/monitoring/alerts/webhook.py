@@ -1,6 +1,6 @@
 """Notifies a webhook when an alert starts firing and when it is resolved.
 
-The leader sends the alerts shown in `/status`, and a voter without a leader sends a `no_leader` alert. Delivery state
+The leader sends the cluster's alerts, and a voter without a leader sends a `no_leader` alert. Delivery state
 is not persisted. An undelivered notification is retried while it still applies, and a new leader may repeat
 notifications that the previous leader sent.
 """
@@ -10,17 +10,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
 
 import httpx
 
 from executors.backoff import Backoff
+from ringrift_cluster.monitoring.alerts.availability import CLUSTER_PAUSED, NODE_UNREACHABLE, build_no_leader_alert
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
-from ringrift_cluster.monitoring.alerts.summary import AlertSource, collect_active_alerts
+from ringrift_cluster.monitoring.alerts.summary import AlertSummary
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
+from statemachine.state import State
 
 log = logging.getLogger("ringrift.alerts")
 
@@ -28,6 +29,8 @@ POLL_INTERVAL_S = 10.0
 #: An alert must stay active or resolved for this long before it is sent, which suppresses flapping.
 DEBOUNCE_S = 60.0
 BACKOFF = Backoff(10.0, 600.0)
+#: A pause is deliberate, and other nodes take over the work of an unreachable node.
+UNSENT_KINDS = frozenset({CLUSTER_PAUSED.name, NODE_UNREACHABLE.name})
 
 
 @dataclass(slots=True)
@@ -42,7 +45,8 @@ class TrackedAlert:
 
 def format_alert_name(alert: Alarm) -> str:
     """Return the name under which an alert is sent. All alerts about failed work items share one name."""
-    return f"{alert.kind}/{alert.work_type}" if alert.work_type and alert.kind != DEAD_LETTERS.name else alert.kind
+    subject = alert.node or alert.work_type
+    return f"{alert.kind}/{subject}" if subject and alert.kind != DEAD_LETTERS.name else alert.kind
 
 
 def create_webhook_client() -> httpx.AsyncClient:
@@ -69,14 +73,12 @@ class AlertNotifier:
         replica: Replica,
         webhook: str,
         url: str,
-        trends: Callable[[], Sequence[Alarm]] = tuple,
+        summarize_alerts: Callable[[State], AlertSummary],
         monotonic_s: Callable[[], float] = time.monotonic,
-        extension_sources: Sequence[AlertSource] = (),
     ) -> None:
-        """`url` is this node's dashboard URL. `trends` returns the alerts derived from metric trends."""
+        """`url` is this node's dashboard URL."""
         self._replica = replica
-        self._trends = trends
-        self._collect_state_alerts = partial(collect_active_alerts, extension_sources=extension_sources)
+        self._summarize_alerts = summarize_alerts
         self._monotonic_s = monotonic_s
         self._webhook = webhook
         self._url = url
@@ -92,7 +94,10 @@ class AlertNotifier:
 
     async def send_due_notifications(self, http: httpx.AsyncClient) -> None:
         now_s = self._monotonic_s()
-        self._update_tracked_alerts(await self._collect_active_alerts(), now_s)
+        try:
+            self._update_tracked_alerts(await self._collect_active_alerts(), now_s)
+        except ReplicaError:
+            return  # An unreadable state resolves no alert.
         if now_s < self._next_attempt_s:
             return
         for name, status in list(self._find_due_notifications(now_s)):
@@ -109,21 +114,17 @@ class AlertNotifier:
         """Return the messages of the active alerts that this node is responsible for sending, keyed by alert name."""
         status = self._replica.status()
         if status.leader_id is None:
-            return {"no_leader": f"voter {status.node_id} has no leader, so it cannot accept writes"}
+            # The state may be unreadable, and its other alerts are out of date.
+            alert = build_no_leader_alert(status.node_id)
+            return {alert.kind: alert.headline}
         if status.role != "leader":
             return {}
-        voter_alerts = {
-            f"voter_silent/{name}": f"voter {name} is unreachable"
-            for name in set(status.voters) - set(status.voters_heard)
-        }
-        try:
-            state_alerts = (await self._replica.read(self._collect_state_alerts)).value
-        except ReplicaError:
-            return voter_alerts
+        summary = (await self._replica.read(self._summarize_alerts)).value
         headlines: dict[str, list[str]] = {}
-        for alert in (*state_alerts, *self._trends()):
-            headlines.setdefault(format_alert_name(alert), []).append(alert.headline)
-        return voter_alerts | {name: "; ".join(texts) for name, texts in headlines.items()}
+        for alert in summary.alerts:
+            if alert.kind not in UNSENT_KINDS:
+                headlines.setdefault(format_alert_name(alert), []).append(alert.headline)
+        return {name: "; ".join(texts) for name, texts in headlines.items()}
 
     def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:
         for name, message in active.items():

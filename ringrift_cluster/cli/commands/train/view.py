@@ -8,16 +8,17 @@ from collections.abc import Callable, Iterator, Sequence
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.events import format_event_line
+from ringrift_cluster.cli.core.older_nodes import add_alerts_of_older_node
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.live_area import can_redraw
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.cli.render.problems import list_work_problems
 from ringrift_cluster.cli.render.progress import format_progress_bar
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.monitoring.alerts.failing_selfplay import FAILING_SELFPLAY
+from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD, EventQuery
 from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, OverviewQuery, StageOverview, StageState
 from statemachine.query_results import Alarm
@@ -61,12 +62,11 @@ class TrainingView:
                 print_timed_line(sentence, EVENT_STYLES.get(event.kind, Style.PLAIN))
 
     def _print_new_alerts(self) -> None:
-        status = self._client.status()
+        status = add_alerts_of_older_node(self._client, self._client.status())
         # One alert covers many occurrences, and its sentence changes with their numbers and ages.
         alerts = (alert for alert in status.alarms if not self._is_about_other_config(alert))
-        sentences = {(alert.kind, alert.config): alert.sentence for alert in alerts}
-        if status.paused:
-            sentences["cluster_paused", ""] = next(list_work_problems(status))
+        # A node that `train` has just started is degraded until its agent has joined.
+        sentences = {(alert.kind, alert.config): alert.sentence for alert in alerts if alert.kind != NODE_DEGRADED.name}
         for key in sentences.keys() - self._alert_keys:
             print_timed_line(f"Alert: {replace_ids_with_names(self._client, sentences[key])}", Style.WARNING)
         self._alert_keys = set(sentences)
