@@ -15,7 +15,7 @@ import pytest
 
 from ringrift_cluster.client import Client
 from tests.external.uci.example import EXAMPLE, FASTCHESS, STOCKFISH, needs_fastchess, read_tags
-from tests.ringrift_cluster.projects.test_checkout_files import git
+from tests.support.checkouts import git
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 

@@ -36,7 +36,7 @@ from tests.ringrift_cluster.config import test_derived_config, test_settings
 from tests.ringrift_cluster.config.conftest import decide
 from tests.ringrift_cluster.extensions.ssh_fleet import test_update
 from tests.ringrift_cluster.fleet import test_hosts_file
-from tests.ringrift_cluster.projects import test_registration
+from tests.support import checkouts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
@@ -254,8 +254,8 @@ def test_bad_hosts_files(snapshot: SnapshotAssertion) -> None:
 def test_bad_project_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
     checkout, messages = tmp_path / "othello", []
     checkout.mkdir()
-    for change, _ in test_registration.BAD_CHANGES:
-        (checkout / manifest.FILE).write_text(test_registration.FILE.replace(*change))
+    for change, _ in checkouts.BAD_CHANGES:
+        (checkout / manifest.FILE).write_text(checkouts.FILE.replace(*change))
         with pytest.raises(manifest.BadProject) as caught:
             manifest.build_game_config(manifest.load_project(checkout, "python"), "hex8_2p")
         messages.append(str(caught.value).replace(str(tmp_path), "/tmp"))

@@ -29,7 +29,7 @@ from tests.ringrift_cluster.controllers.experiments.test_population_rules import
 from tests.ringrift_cluster.diagnostics.test_why import placed
 from tests.ringrift_cluster.extensions.autoscaler import test_instances as instances
 from tests.ringrift_cluster.extensions.autoscaler import test_policy as policy
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Site
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Site
 from tests.ringrift_cluster.monitoring.alerts.test_late_work import LATE_MS, late
 from tests.ringrift_cluster.monitoring.test_history import falling
 from tests.support.state_machine import (

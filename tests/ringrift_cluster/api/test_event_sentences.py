@@ -15,7 +15,7 @@ from statemachine.commands.models import PromoteModel
 from statemachine.schema.cluster import Event
 from statemachine.state import State
 from statemachine.types import Evidence
-from tests.ringrift_cluster.controllers.test_garbage_collection import league
+from tests.support.champions import league
 from tests.support.state_machine import CONFIG, digest_of, train_candidate
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, ForgetArtifact, RegisterArtifact
@@ -18,6 +17,7 @@ from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Evidence, Format, Input, Output
 from statemachine.work.project_versions import PROJECT
+from tests.support.champions import digests, league, play, playing
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -45,21 +45,6 @@ def forgotten(cluster: StateMachineCluster) -> list[str]:
     commands = expire_artifacts(cluster.state)
     assert all(isinstance(command, ForgetArtifact) for command in commands)
     return [command.digest for command in commands if isinstance(command, ForgetArtifact)]
-
-
-def league(*names: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
-    """Build a cluster in which the models were promoted in order, so the last model is the champion."""
-    cluster = given(
-        define_template(),
-        define_game_config(),
-        *(step for name in names for step in train_candidate(name)),
-        level=level,
-    )
-    for number, name in enumerate(names):
-        previous = digest_of(names[number - 1]) if number else ""
-        cluster.apply_steps(PromoteModel(CONFIG, digest_of(name), previous, Evidence("operator", note="by hand")))
-        cluster.advance_time(1_000)
-    return cluster
 
 
 def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() -> None:
@@ -136,24 +121,6 @@ def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None
     cluster.advance_time(120_000, beating=("a",))
     assert forgotten(cluster) == [digest_of("g1"), digest_of("twin")]
     cluster.apply_steps(*expire_artifacts(cluster.state))
-
-
-def playing(level: int = SUPPORTED_FEATURE_LEVEL, **training: int) -> StateMachineCluster:
-    """Build a config with a champion that retains one window of 20 games, and finished work items for 1 minute."""
-    cluster = league("m0", level=level)
-    config = cluster.state.configs()[CONFIG]
-    config = replace(config, training=replace(config.training, window_games=20, **training))
-    cluster.apply_steps(join_node("a"), change_setting(f"config/{CONFIG}", config))
-    cluster.apply_steps(change_setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
-    return cluster
-
-
-def play(cluster: StateMachineCluster, *names: str, config: str = CONFIG) -> None:
-    cluster.apply_steps(*(step for name in names for step in play_games(name, config=config)))
-
-
-def digests(*names: str) -> list[str]:
-    return [digest_of(name) for name in names]
 
 
 def test_a_model_that_plays_in_a_tournament_is_kept_until_the_tournament_ends() -> None:

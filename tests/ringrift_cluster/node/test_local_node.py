@@ -17,7 +17,7 @@ from ringrift_cluster.raft.data_dir import DataDir
 from statemachine.machine import StateMachine
 from statemachine.schema.cluster import VOTERS_KEY
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.controllers.test_garbage_collection import league
+from tests.support.champions import league
 
 LOCAL_VOTER = VoterInfo("a", "127.0.0.1:9005", "http://127.0.0.1:9000")
 

@@ -12,8 +12,7 @@ from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.manifest_tables import BuildCommands
 from ringrift_cluster.projects.shell_commands import find_built_interpreter_path
 from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
-from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.ringrift_cluster.projects.test_registration import FILE, PROGRAMS
+from tests.support.checkouts import FILE, PROGRAMS, git, write
 from tests.support.messages import mentions, raises_with
 
 BUILD = """

@@ -17,7 +17,7 @@ from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from ringrift_cluster.projects.manifest_tables import STAGE_KEYS
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.settings import codec as settings_codec
-from tests.ringrift_cluster.projects.test_registration import FILE as OTHER_FILE
+from tests.support.checkouts import FILE as OTHER_FILE
 from tests.support.messages import raises_with
 
 FILE = (STARTER / manifest.FILE).read_text()

@@ -21,8 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from ringrift_cluster.projects import checkout_files, code_versions, manifest, packing_rules, secret_files
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.security.secret_text import PREFIX
-from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.ringrift_cluster.projects.test_registration import FILE, PROGRAMS
+from tests.support.checkouts import FILE, PROGRAMS, git, write
 from tests.support.messages import raises_with
 
 pytestmark = pytest.mark.system

@@ -14,8 +14,7 @@ from executors.process import tree_commit
 from ringrift_cluster.projects import checkout_files, code_versions, ignore_files, manifest
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.stage_trials import StageResult
-from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.ringrift_cluster.projects.test_registration import FILE
+from tests.support.checkouts import FILE, git, write
 from tests.support.messages import mentions, raises_with
 
 pytestmark = pytest.mark.system

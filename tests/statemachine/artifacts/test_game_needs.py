@@ -7,7 +7,7 @@ import pytest
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands.artifacts import AddGames, DropHolder
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeOverBranch
-from tests.ringrift_cluster.controllers.test_garbage_collection import digests, play, playing
+from tests.support.champions import digests, play, playing
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of
 
 

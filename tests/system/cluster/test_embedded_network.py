@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from tests.ringrift_cluster.projects.test_checkout_files import git
+from tests.support.checkouts import git
+from tests.support.node_commands import cli
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_recovery import cli
 
 pytestmark = [
     pytest.mark.cluster,

@@ -15,9 +15,9 @@ import httpx
 import psutil
 import pytest
 
+from tests.support.node_commands import cli
 from tests.support.node_processes import free_block
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_recovery import cli
 
 pytestmark = pytest.mark.cluster
 

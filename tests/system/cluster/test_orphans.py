@@ -12,9 +12,9 @@ from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import PromoteModel
 from statemachine.types import Evidence
+from tests.support.node_commands import cli
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
-from tests.system.cluster.test_recovery import cli
 
 pytestmark = pytest.mark.cluster
 CONFIG = "square8_2p"

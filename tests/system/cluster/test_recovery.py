@@ -8,21 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
-from ringrift_cluster.cli.app import app
 from tests.support.background_load import submit_in_background
+from tests.support.node_commands import cli, status_of
 from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 pytestmark = pytest.mark.cluster
-
-
-def cli(*words: str, code: int = 0) -> str:
-    """Run the CLI in this process, because interpreter startup would take longer than the command."""
-    ended = CliRunner().invoke(app, list(words))
-    assert ended.exit_code == code, f"{ended.output} {ended.exception}"
-    return ended.stdout if code == 0 else ended.output
 
 
 def add(node: NodeProcess, work: str) -> bool:
@@ -31,10 +23,6 @@ def add(node: NodeProcess, work: str) -> bool:
 
 def work_of(node: NodeProcess) -> set[str]:
     return set(node.get("/state/dump?table=work")["tables"]["work"])
-
-
-def status_of(node: NodeProcess, peer: str) -> str:
-    return next((str(row["status"]) for row in node.get("/peers")["peers"] if row["peer"] == peer), "")
 
 
 def started(node: NodeProcess, **changes: Any) -> NodeProcess:

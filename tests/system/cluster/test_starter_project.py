@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.node_commands import cli
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_recovery import cli
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-learning")]
 

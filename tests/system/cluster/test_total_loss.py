@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.projects import manifest
-from tests.ringrift_cluster.projects.test_checkout_files import write
+from tests.support.checkouts import write
+from tests.support.node_commands import cli, status_of
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_recovery import cli, status_of
 
 pytestmark = pytest.mark.cluster
 

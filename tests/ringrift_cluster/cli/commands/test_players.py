@@ -26,7 +26,7 @@ from statemachine.evaluation.samples import build_sample
 from statemachine.settings.templates import Template
 from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
-from tests.ringrift_cluster.projects.test_checkout_files import git, write
+from tests.support.checkouts import git, write
 from tests.support.extensions import ALL_POLICIES
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import (

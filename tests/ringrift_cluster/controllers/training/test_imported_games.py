@@ -16,7 +16,7 @@ from statemachine.commands.artifacts import AddGames, AddHolder, QueueGames, Rem
 from statemachine.commands.work import AddWork
 from statemachine.types import Input
 from statemachine.work.window_size import BUCKET_CAPACITY
-from tests.ringrift_cluster.controllers.test_garbage_collection import play, playing
+from tests.support.champions import play, playing
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,

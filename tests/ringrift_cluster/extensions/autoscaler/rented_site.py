@@ -22,7 +22,7 @@ from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.settings import Timing
 from statemachine.state import State
 from statemachine.types import Beat, Needs, PeerFacts
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Cloud, Site
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Cloud, Site
 from tests.support.extensions import collect_all_alerts
 from tests.support.state_machine import add_work, change_setting
 

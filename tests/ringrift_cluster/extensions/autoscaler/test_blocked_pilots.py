@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
 from statemachine.commands.peers import LeavePeer
 from statemachine.feature_levels import BLOCKED_PILOTS, SUPPORTED_FEATURE_LEVEL
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, said
 from tests.ringrift_cluster.extensions.autoscaler.test_pilots import POLL_MS, PilotSite
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, said
 from tests.support.extensions import collect_all_alerts
 from tests.support.state_machine import change_setting
 

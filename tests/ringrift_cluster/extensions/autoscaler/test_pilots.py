@@ -20,7 +20,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings import Rentals, Timing
 from statemachine.state import State
 from statemachine.types import Needs, Scope
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Cloud, Site, said
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Cloud, Site, said
 from tests.support.state_machine import add_work, change_setting, digest_of, join_node
 
 PILOT = MachineOffer("pilot", 60, build_peer_facts(4, 16), max_queued=4, max_running=8)

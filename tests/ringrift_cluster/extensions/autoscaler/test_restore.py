@@ -12,9 +12,9 @@ from ringrift_cluster.fleet import inventory
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.types import VoterInfo
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Site
 from tests.ringrift_cluster.extensions.autoscaler.rented_site import Behavior, RentedSite
 from tests.ringrift_cluster.extensions.autoscaler.test_pilots import PilotSite
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS, Site
 from tests.support.messages import numbers_in
 from tests.support.state_machine import change_setting
 

@@ -18,7 +18,7 @@ from statemachine.feature_levels import TERMINATION_CONSENT
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Evidence
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import Cloud
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import Cloud
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import CONFIG, change_setting, digest_of, join_node
 

@@ -19,8 +19,8 @@ from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Controller
 from statemachine.types import Evidence, Gpu, Input, Needs, VoterInfo
 from statemachine.work.gang_members import NETWORK_LABEL
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS
 from tests.ringrift_cluster.extensions.autoscaler.rented_site import GIB, L4, Behavior, RentedSite, reporting
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS
 from tests.support.messages import numbers_in
 from tests.support.state_machine import CONFIG, TEMPLATE, change_setting, define_game_config, define_template, digest_of
 

@@ -12,8 +12,8 @@ from statemachine.commands.tokens import CreateToken, RedeemToken
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Retention
 from statemachine.types import Scope, VoterInfo
+from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS
 from tests.ringrift_cluster.extensions.autoscaler.rented_site import Behavior, RentedSite
-from tests.ringrift_cluster.extensions.autoscaler.test_runner import MINUTE_MS
 from tests.support.state_machine import change_setting, digest_of, join_node
 
 NAME = "rented-memory-0badcafe"

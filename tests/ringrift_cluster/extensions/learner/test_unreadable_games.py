@@ -8,8 +8,8 @@ from executors.game_records.conversion import UNREADABLE_FILES_METRIC
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.extensions.learner.unreadable_games import find_unreadable_game_alerts
 from statemachine.commands.artifacts import RemoveArtifacts
-from tests.ringrift_cluster.controllers.test_garbage_collection import play
 from tests.ringrift_cluster.controllers.training.test_imported_games import build_cluster, queue_files, train
+from tests.support.champions import play
 from tests.support.state_machine import assign_work, complete_job, model_file
 
 

@@ -17,8 +17,7 @@ from ringrift_cluster.projects import manifest
 from statemachine.commands.artifacts import DropHolder
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
-from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.ringrift_cluster.projects.test_registration import FILE, PROGRAMS
+from tests.support.checkouts import FILE, PROGRAMS, git, write
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
