@@ -16,6 +16,7 @@ from ringrift_cluster.monitoring.alerts.deviations import (
 )
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
+from statemachine.errors import Halt
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.support.messages import words_in
@@ -148,10 +149,13 @@ def test_voiding_the_matches_of_a_node_corrects_gauntlets_that_still_run():
 
 
 def test_voiding_needs_a_reason():
-    before = rows_digest(given(match(1, "a", 1, 1)).state)
-    with pytest.raises(Exception, match="reason"):
-        given(match(1, "a", 1, 1)).when(VoidNodeMatches("a", ""))
-    assert before == rows_digest(given(match(1, "a", 1, 1)).state)
+    cluster = given(match(1, "a", 1, 1))
+    digest_before = rows_digest(cluster.state)
+    # The decoder enforces the reason, so the state machine cannot read the entry.
+    with pytest.raises(Halt, match="reason"):
+        cluster.when(VoidNodeMatches("a", ""))
+    assert rows_digest(cluster.state) == digest_before
+    assert cluster.apply_steps(VoidNodeMatches("a", "broken")) == 1
 
 
 def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
