@@ -13,6 +13,7 @@ from statemachine.commands.peers import MAX_NODE_PROBLEMS, ReportNodeProblems
 from statemachine.errors import Rejected
 from statemachine.feature_levels import FAILING_TASKS, NODE_PROBLEMS
 from statemachine.replica import Replica, ReplicaError
+from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import Peer
 from statemachine.types import NodeProblem, NodeProblemCode
 
@@ -45,8 +46,9 @@ class NodeProblemReporter:
         self._read_storage_status = read_storage_status
         self._monotonic_s = monotonic_s
         self._reported_s = float("-inf")
-        #: The last time at which the storage service had no error, or could not work for lack of a leader.
-        self._storage_worked_s = monotonic_s()
+        self._storage_checked_s = monotonic_s()
+        #: How long the storage service has had an error, excluding the time in which the cluster had no leader.
+        self._storage_error_duration_s = 0.0
 
     async def run(self) -> None:
         while True:
@@ -89,14 +91,20 @@ class NodeProblemReporter:
     def _collect_storage_problems(self) -> list[NodeProblem]:
         storage = self._read_storage_status() or StorageStatus()
         now_s = self._monotonic_s()
-        if not storage.last_error or not self._replica.status().ready:
-            self._storage_worked_s = now_s
+        # An upload's error outlasts the recovery by a pass, and must not raise a second alert during that time.
+        if not storage.last_error or storage.last_error in storage.failing_uploads.values():
+            self._storage_error_duration_s = 0.0
+        elif self._replica.status().ready:
+            self._storage_error_duration_s += now_s - self._storage_checked_s
+        self._storage_checked_s = now_s
         if storage.failing_uploads:
             targets = ", ".join(storage.failing_uploads)
-            error = next(iter(storage.failing_uploads.values()))
-            text = f"uploads to {targets} keep failing ({error}); check the receiver's address, disk and release"
+            target, error = next(iter(storage.failing_uploads.items()))
+            text = f"uploads to {targets} keep failing ({error})"
+            if not target.startswith(STORE):
+                text += "; check the receiver's address, disk and release"
             return [NodeProblem(NodeProblemCode.UPLOADS_FAILING, text)]
-        if now_s - self._storage_worked_s >= STORAGE_ERROR_GRACE_S:
+        if self._storage_error_duration_s >= STORAGE_ERROR_GRACE_S:
             text = f"storing or copying files keeps failing ({storage.last_error}); see the node's log"
             return [NodeProblem(NodeProblemCode.STORAGE_FAILING, text)]
         return []

@@ -115,6 +115,11 @@ class NodeOrphanTracker:
         return [record for record in examined.values() if record is not None]
 
     async def _report_orphan_counts(self, counts: dict[str, int]) -> None:
+        if self.bucket is not None and self.bucket.contents is None and self.bucket.last_error:
+            # A bucket that cannot be listed still has the orphans that this node reported before its restart.
+            node = await self._cluster.read(lambda state: state.peers.get(self._peer))
+            if node is not None and node.orphans and self.bucket.name in node.orphans:
+                counts[self.bucket.name] = node.orphans[self.bucket.name]
         for name, count in counts.items():
             if count > self.counts.get(name, 0):
                 log.warning("event=orphans_kept holder=%s files=%d", name, count)

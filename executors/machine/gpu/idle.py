@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 IDLE_PERCENT = 1
 #: The time allowed for a program to import its libraries and load its model.
 START_UP_S = 60.0
-#: A GPU's idle time is reset if no program on it has been past its start-up period for this long.
+#: A GPU's idle time is reset after this long without a reading, or without a program that is past its start-up period.
 IDLE_RESET_S = 300.0
 #: The maximum idle time added per update, so that a machine suspend or a blocked event loop is not counted.
 MAX_STEP_S = 60.0
@@ -55,10 +55,10 @@ class GpuIdleTracker:
         for device in gpus:
             uuid = device.gpu.uuid
             percent = device.reading.utilization_percent if device.reading else None
-            if percent is None or percent > IDLE_PERCENT:
+            if percent is not None and percent > IDLE_PERCENT:
                 continue
             previous = self._idle.get(uuid)
-            if uuid in expected_busy:
+            if uuid in expected_busy and percent is not None:
                 idle[uuid] = _GpuIdleTime((previous.total_s if previous else 0.0) + step_s, now_s)
             elif previous and now_s - previous.counted_at_s < IDLE_RESET_S:
                 idle[uuid] = previous

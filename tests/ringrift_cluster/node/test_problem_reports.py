@@ -101,6 +101,24 @@ async def test_a_storage_error_is_reported_only_if_it_persists_with_a_leader() -
     assert await node.report_after() == {}
 
 
+async def test_an_election_does_not_end_a_storage_alert() -> None:
+    node = ReportingNode()
+    node.storage = StorageStatus(last_error="no room")
+    await node.report_after(STORAGE_ERROR_GRACE_S)
+    for is_ready in (False, True):
+        node.replica.override_status(ready=is_ready)
+        assert list(await node.report_after(1)) == ["storage_failing"]
+
+
+@pytest.mark.parametrize(("last_error", "alerts"), [("refused", []), ("no room", ["storage_failing"])])
+async def test_only_another_error_is_reported_after_uploads_recover(last_error: str, alerts: list[str]) -> None:
+    node = ReportingNode()
+    node.storage = StorageStatus(last_error=last_error, failing_uploads={"b": "refused"})
+    assert list(await node.report_after(STORAGE_ERROR_GRACE_S)) == ["uploads_failing"]
+    node.storage = StorageStatus(last_error=last_error)
+    assert list(await node.report_after(1)) == alerts
+
+
 @pytest.mark.parametrize("failure", [401, 507, "unreachable"])
 @pytest.mark.parametrize("ending", ["an upload succeeds", "no upload is needed"])
 async def test_uploads_that_keep_failing_are_reported(tmp_path: Path, failure: int | str, ending: str) -> None:

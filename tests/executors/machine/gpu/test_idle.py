@@ -44,6 +44,13 @@ def test_no_idle_time_counts_without_a_program_a_reading_or_a_limit(
     assert machine.run(2, "w.1", percent) == ()
 
 
+def test_a_missing_reading_does_not_count_as_use() -> None:
+    machine = Machine()
+    assert machine.run(20) == ("a",)
+    assert machine.run(1, percent=None) == ("a",)
+    assert machine.run(1) == ("a",)
+
+
 def test_short_jobs_add_up_but_start_ups_do_not() -> None:
     short, starting = Machine(), Machine()
     assert [bool(short.run(5, f"w.{n}")) for n in range(6)] == [False] * 3 + [True] * 3
