@@ -131,6 +131,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     CONFIG_CONTROLS,
+    FAILING_TASKS,
     GAME_STATISTICS,
     INDEPENDENT_STAGES,
     INPUT_WAITS,
@@ -639,7 +640,9 @@ def _node_problems(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(NODE_PROBLEMS):
         return
     codes = rng.sample(list(NodeProblemCode), rng.randrange(3))
-    yield ReportNodeProblems(rng.choice(PEERS), tuple(NodeProblem(code, "a problem") for code in codes))
+    problems = tuple(NodeProblem(code, "a problem") for code in codes)
+    has_failing_task = state.cluster.supports(FAILING_TASKS) and len(codes) == 1
+    yield ReportNodeProblems(rng.choice(PEERS), problems, (("training", "a crash"),) if has_failing_task else ())
 
 
 def _orphans(state: State, rng: random.Random) -> Iterator[Command]:

@@ -41,7 +41,10 @@ def alerts_page() -> Iterator[str]:
         "a symptom, see [Troubleshooting](../operations/troubleshooting.md)."
     )
     yield "## Built-in alerts"
-    yield "`ringrift-node status`, the dashboard and the webhook report these alerts. They do not need Prometheus."
+    yield (
+        "`ringrift-node status`, the dashboard and, with [three exceptions](diagnostics.md#webhook-messages), the "
+        "webhook report these alerts. They do not need Prometheus."
+    )
     yield table(("Kind", "Condition"), ((code(kind), text) for kind, text in list_alert_kinds()))
     yield "## Prometheus alerts"
     yield "The rules are in `deploy/prometheus/rules.yml`."

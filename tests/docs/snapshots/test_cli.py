@@ -24,6 +24,7 @@ from ringrift_cluster.extensions.ssh_fleet import update_order
 from ringrift_cluster.extensions.ssh_fleet.commands.create import format_created_cluster
 from ringrift_cluster.extensions.ssh_fleet.workflows.create import CreatedCluster
 from ringrift_cluster.fleet import hosts_file
+from ringrift_cluster.monitoring.alerts.availability import build_no_leader_alert
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.status import Status
@@ -221,6 +222,7 @@ def test_incomplete_new_cluster(snapshot: SnapshotAssertion) -> None:
 
 def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
     status = replace(build_example_response(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
+    status = replace(status, alarms=(build_no_leader_alert(status.node_id),))
     parts = format_cluster_status(status, Overview(configs=[]), "http://a:8770")
     assert "\n".join(part if isinstance(part, str) else "\n".join(part.render_lines()) for part in parts) == snapshot
 

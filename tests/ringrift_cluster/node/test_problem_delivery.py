@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from executors.types import StorageStatus
+from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
 from ringrift_cluster.node.assembly import NodeAssembly, load_extensions
 from ringrift_cluster.node.credentials import NodeAuth
@@ -50,7 +51,9 @@ class ReportingCluster:
         self._reporter = NodeProblemReporter(
             self.follower_id, replica, collect_problems, lambda: self.storage, lambda: self._now_s
         )
-        self._notifier = AlertNotifier(replica, "http://chat.test/hook", "http://a.test", tuple, lambda: self._now_s)
+        self._notifier = AlertNotifier(
+            replica, "http://chat.test/hook", "http://a.test", AlertSummaryCache().get_summary, lambda: self._now_s
+        )
 
     def install_certificate(self, days_left: int) -> None:
         key_pair = self.authority.make(self.follower_id, voter=False, days=30, age=30 - days_left)

@@ -18,9 +18,10 @@ from ringrift_cluster.protocol.event_kinds import KINDS
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import NODE_PROBLEMS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.cluster import Event
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
@@ -76,7 +77,7 @@ def test_an_event_says_how_long_ago_it_was() -> None:
     assert format_event_line(event, 60_000).split()[1] == "now"
 
 
-def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
+def test_status_shows_the_raft_state_of_a_node_that_is_not_current() -> None:
     nothing = {"halted": None, "read_only": None, "stalled": None, "refused": {}, "complaints": (), "alarms": ()}
     well = replace(build_example_response(Status, ()), paused=False, exposure="", **nothing)
     well = replace(well, lag=0, contact_age_ms=0, digest="ab" * 32)
@@ -85,18 +86,7 @@ def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
         parts = format_cluster_status(status, Overview(configs=[]), "http://a:1")
         return "\n".join(part if isinstance(part, str) else "\n".join(part.render_lines()) for part in parts)
 
-    healthy = render(well)
-    managers = replace(
-        well.managers,
-        job_manager=JobsHealth(False, 0, 0.0, "agent trouble"),
-        sync_planner=SyncHealth(False, 0, 0.0, "disk trouble"),
-    )
-    loops = {"placement": LoopStatus(True, True, last_error="KeyError: 'w1'")}
-    ill = replace(well, leader_id=None, contact_age_ms=10**9, managers=managers, loops=loops)
-    said = render(ill)
-    assert said.splitlines()[0] != healthy.splitlines()[0]
-    assert mentions(said, "agent disk trouble placement KeyError")
-    assert "ab" * 8 not in healthy
+    assert "ab" * 8 not in render(well)
     for change in ({"leader_id": None}, {"ready": False}, {"lag": 5_000}):
         assert "ab" * 8 in render(replace(well, **change))
 
@@ -130,7 +120,66 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
         monkeypatch.setattr(Client, name, lambda _, answer=answer: replace(answer, leader_id=None))
     cli("leader", code=3)
     cli("voters", "list", "--json", code=3)
-    assert "--check" in cli("status")
+
+
+@pytest.mark.parametrize("is_older_node", [False, True])
+@pytest.mark.parametrize(
+    ("change", "word"),
+    [
+        ({"leader_id": None}, "--check"),
+        ({"halted": "bad entry"}, "bad entry"),
+        ({"read_only": "full disk"}, "full disk"),
+        ({"refused": {"c": "lost log"}}, "lost log"),
+        ({"ready": False}, "Raft log"),
+    ],
+)
+def test_a_problem_of_the_responding_node_is_one_alert(
+    cli: Any,
+    url: str,
+    voter: FakeVoter,
+    monkeypatch: pytest.MonkeyPatch,
+    change: dict[str, Any],
+    word: str,
+    is_older_node: bool,
+) -> None:
+    voter.override_status(**change)
+    with Client(url) as client:
+        status = client.status()
+    assert len(status.alarms) == 1
+    if is_older_node:
+        monkeypatch.setattr(Client, "status", lambda _: replace(status, alarms=(), lists_all_alerts=False))
+    output = cli("status", "--check", code=1)
+    assert "1 alert" in output
+    assert word in output
+
+
+def test_the_alerts_of_an_older_node_are_completed(
+    cli: Any, url: str, voter: FakeVoter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cli("pause", "--reason", "cables")
+    voter.pass_time(360)
+    with Client(url) as client:
+        status = replace(client.status(), alarms=(), lists_all_alerts=False, feature_level=NODE_PROBLEMS - 1)
+    managers = replace(
+        status.managers,
+        job_manager=JobsHealth(False, 0, 0.0, "agent trouble"),
+        sync_planner=SyncHealth(False, 0, 0.0, "disk trouble"),
+    )
+    loops = {"placement": LoopStatus(True, True, last_error="KeyError: 'w1'")}
+    monkeypatch.setattr(Client, "status", lambda _: replace(status, managers=managers, loops=loops))
+    assert mentions(cli("status", "--check", code=1), "5 alerts cables gpu-1 agent disk placement KeyError")
+
+
+def test_a_check_passes_while_an_item_waits_for_its_retry(cli: Any, url: str, voter: FakeVoter) -> None:
+    voter.commit_commands(ChangeSetting("template/t", '{"argv":["false"]}'), AddWork("w", "other", template="t"))
+    voter.commit_commands(PlaceWork("w", "gpu-1", 1))
+    with Client(url) as client:
+        (job,) = voter.machine.state.jobs.values()
+        voter.commit_commands(FailJob(job=job.job, fence=job.fence, error_class="user", error="it broke"))
+        status = client.status()
+    assert status.stalled is not None
+    assert status.alarms == ()
+    assert "attempt" in cli("status", "--check", code=0)
 
 
 def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_utilized(cli: Any, voter: FakeVoter) -> None:
@@ -168,7 +217,7 @@ def test_status_names_silent_nodes_and_since_when(cli: Any, voter: FakeVoter) ->
             )
         )
     voter.pass_time(60)
-    assert mentions(cli("status"), "3 ringrift-node nodes")
+    assert mentions(cli("status"), "2 more ringrift-node nodes")
 
 
 def test_a_check_fails_while_something_wants_attention(cli: Any, voter: FakeVoter) -> None:

@@ -15,10 +15,12 @@ import pytest
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier, create_webhook_client
 from ringrift_cluster.security.certs import create_ca_key_pair, issue_certificate
+from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from tests.ringrift_cluster.api.conftest import orders, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
+from tests.support.state_machine import join_node
 
 DISK = Alarm.of("disk_filling", 1, "the disk of gpu-1 is full in 2.0 h", "; free some")
 FAILED = Alarm.of("failed_tests", 1, "1 candidates have no verdict", ": password=hunter2; more")
@@ -51,11 +53,12 @@ class Told:
         self.now_s = 0.0
         self.alarms: tuple[Alarm, ...] = ()
         self.webhook = Webhook()
+        services.trends = lambda: self.alarms
         self._alerts = AlertNotifier(
             services.replica,
             "http://chat.test/hook",
             "http://10.0.0.1:8770",
-            trends=lambda: self.alarms,
+            services.summarize_alerts,
             monotonic_s=lambda: self.now_s,
         )
 
@@ -104,6 +107,24 @@ async def test_work_that_waits_is_told_like_every_alert_of_the_status(told: Told
     replica.advance_time(3_600_000)
     await told.wait(2 * DEBOUNCE_S)
     assert told.webhook.told == [("stalled/export", "firing")]
+
+
+async def test_each_silent_voter_is_sent_but_no_dead_node_and_no_pause(told: Told, replica: MemoryReplica) -> None:
+    replica.commit_commands(join_node("worker"), PauseCluster(paused=True))
+    replica.advance_time(600_000)
+    replica.override_status(voters=tuple("abcde"), voters_heard=tuple("abc"))
+    await told.wait(2 * DEBOUNCE_S)
+    assert told.webhook.told == [("voter_silent/d", "firing"), ("voter_silent/e", "firing")]
+
+
+async def test_a_failing_task_is_sent_without_its_error(told: Told, services: Services) -> None:  # noqa: F811
+    services.process.failing_tasks = lambda: {"scaling": "ProviderFailed: password=hunter2"}
+    await told.wait(2 * DEBOUNCE_S)
+    services.process.failing_tasks = dict
+    await told.wait(2 * DEBOUNCE_S)
+    assert told.webhook.told == [("task_failing", "firing"), ("task_failing", "resolved")]
+    assert "scaling" in told.webhook.got[0]["text"]
+    assert "hunter2" not in str(told.webhook.got)
 
 
 async def test_short_lived_alert_is_not_sent(told: Told) -> None:

@@ -1,0 +1,124 @@
+"""A controller that keeps crashing is an alert on every node, until the controller succeeds."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import httpx
+import pytest
+
+from executors.backoff import Backoff
+from ringrift_cluster import supervise
+from ringrift_cluster.controllers import manager
+from ringrift_cluster.monitoring.alerts.summary import find_health_alerts
+from ringrift_cluster.node.problem_reports import NodeProblemReporter
+from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, TaskReport
+from statemachine.commands import Command
+from statemachine.commands.cluster import PauseCluster
+from statemachine.feature_levels import FAILING_TASKS
+from statemachine.replica import NoLeader
+from statemachine.state import State
+from tests.support.memory_replica import MemoryReplica
+from tests.support.messages import mentions
+from tests.support.state_machine import join_node
+
+
+class CrashingLeader:
+    """The leader `a`, whose training controller crashes while `is_broken` is set."""
+
+    def __init__(self, http: httpx.AsyncClient) -> None:
+        self.is_broken = True
+        self.replica = MemoryReplica()
+        self.replica.commit_commands(join_node("a"))
+        self.controllers = manager.ControllerManager(
+            self.replica, http=http, policies={"training": (self._decide, 0.001)}
+        )
+        self.report = self.controllers.reports["training"]
+        self.reporter = NodeProblemReporter(
+            "a", self.replica, tuple, lambda: None, collect_failing_tasks=self._collect_errors
+        )
+
+    def _decide(self, state: State) -> list[Command]:
+        if self.is_broken:
+            raise KeyError("champion")
+        return []
+
+    def _collect_errors(self) -> dict[str, str]:
+        return {"training": self.report.persistent_error} if self.report.persistent_error else {}
+
+    async def run_and_report(self, runs: int) -> None:
+        target = self.report.rounds + self.report.failed_rounds + runs
+        async with asyncio.timeout(30):
+            while self.report.rounds + self.report.failed_rounds < target:
+                await asyncio.sleep(0.001)
+        await self.reporter.report_changes()
+
+    def read_alerts_of_follower(self) -> dict[str, str]:
+        status = replace(self.replica.status(), node_id="f", role="follower")
+        return {alert.kind: alert.sentence for alert in find_health_alerts(self.replica.machine.state, status, {})}
+
+
+@pytest.fixture
+async def leader(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CrashingLeader]:
+    monkeypatch.setattr(supervise, "BACKOFF", Backoff(0.001, 0.001))
+    monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
+    async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(503))) as http:
+        node = CrashingLeader(http)
+        task = asyncio.create_task(node.controllers.run())
+        await node.run_and_report(PERSISTENT_FAILURE_COUNT)
+        yield node
+        task.cancel()
+
+
+async def test_the_alert_outlasts_a_pause_and_ends_with_a_success(leader: CrashingLeader) -> None:
+    assert mentions(leader.read_alerts_of_follower()["task_failing"], "training KeyError champion")
+    leader.replica.commit_commands(PauseCluster(paused=True))
+    await leader.run_and_report(2)
+    leader.report.mark_healthy(leader.report.failed_rounds)
+    await leader.run_and_report(1)
+    assert "task_failing" in leader.read_alerts_of_follower()
+    leader.is_broken = False
+    leader.replica.commit_commands(PauseCluster(paused=False))
+    await leader.run_and_report(2)
+    assert leader.read_alerts_of_follower() == {}
+
+
+async def test_the_report_of_a_silent_node_is_ignored(leader: CrashingLeader) -> None:
+    leader.replica.advance_time(leader.replica.machine.state.timing.suspect_after_ms + 1)
+    assert "task_failing" not in leader.read_alerts_of_follower()
+
+
+def test_occasional_crashes_and_leader_changes_are_not_persistent() -> None:
+    report = TaskReport("training")
+    for _ in range(2 * PERSISTENT_FAILURE_COUNT):
+        report.record_success(0.0)
+        report.record_failure(KeyError("champion"))
+    for _ in range(2 * PERSISTENT_FAILURE_COUNT):
+        report.record_failure(NoLeader("no leader"))
+    assert not report.persistent_error
+
+
+@pytest.mark.parametrize("has_lost_leadership", [True, False])
+def test_a_healthy_run_or_the_loss_of_leadership_ends_a_persistent_error(has_lost_leadership: bool) -> None:
+    report = TaskReport("task")
+    for _ in range(PERSISTENT_FAILURE_COUNT):
+        report.record_failure(KeyError("champion"))
+    assert report.persistent_error
+    if has_lost_leadership:
+        report.mark_idle()
+    else:
+        report.mark_healthy(report.failed_rounds)
+    assert not report.persistent_error
+
+
+async def test_below_the_feature_level_only_the_node_itself_has_the_alert() -> None:
+    replica = MemoryReplica(level=FAILING_TASKS - 1)
+    replica.commit_commands(join_node("a"))
+    replica.proposed.clear()
+    errors = {"training": "KeyError"}
+    await NodeProblemReporter("a", replica, tuple, lambda: None, collect_failing_tasks=lambda: errors).report_changes()
+    assert not replica.proposed
+    alerts = find_health_alerts(replica.machine.state, replica.status(), errors)
+    assert [alert.kind for alert in alerts] == ["task_failing"]
