@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from statemachine.accounting.speeds import evict_oldest_row_if_table_full
-from statemachine.feature_levels import USAGE_ACCOUNTING
+from statemachine.feature_levels import PROGRESS_TIMES, USAGE_ACCOUNTING
 from statemachine.schema.figures import Totals, Usage, usage_key
 from statemachine.schema.jobs import Job
 from statemachine.state import State
@@ -19,6 +19,7 @@ from statemachine.txn import Txn
 
 #: Half-life of recent usage.
 HALF_LIFE_MS = 3_600_000
+MIN_PROGRESS_MS = 60_000
 
 
 def job_machine_ms(job: Job, now_ms: int) -> int:
@@ -42,7 +43,7 @@ def is_training_usage_above_selfplay(state: State, configs: Iterable[str]) -> bo
     return ms_by_work_type["training"] > ms_by_work_type["selfplay"]
 
 
-def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
+def record_job_usage(txn: Txn, job: Job, games: int = 0, *, has_result: bool = False) -> None:
     """Add a job that has just finished to the usage of its work type and config."""
     if not txn.cluster.supports(USAGE_ACCOUNTING):
         return
@@ -51,9 +52,14 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
     on_gpu = bool(job.gpus)
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)
+    has_progressed = has_result or (has_run_long_enough(job, now) and job.stop_class != "hung")
+    progress_field = {}
+    if txn.cluster.supports(PROGRESS_TIMES):
+        previous_progress_ms = row.last_progress_ms if row else 0
+        progress_field["progress_at_ms"] = now if has_progressed else previous_progress_ms
     if row is None:
         evict_oldest_row_if_table_full(txn.usage)
-        txn.usage.put(key, Usage(job.work_type, job.config, on_gpu, cost, cost, games, now))
+        txn.usage.put(key, Usage(job.work_type, job.config, on_gpu, cost, cost, games, now, **progress_field))
         return
     txn.usage.change(
         key,
@@ -61,7 +67,13 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
         recent_ms=decayed_usage_ms(row, now) + cost,
         games=row.games + games,
         at_ms=now,
+        **progress_field,
     )
+
+
+def has_run_long_enough(job: Job, now_ms: int) -> bool:
+    """Return whether a job counts as progress even if it fails. A program that crashes on starting does not."""
+    return 0 < job.started_at_ms <= now_ms - MIN_PROGRESS_MS
 
 
 def config_totals(txn: Txn, config: str) -> Totals:

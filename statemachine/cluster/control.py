@@ -14,15 +14,10 @@ from statemachine.cluster import pinned_versions, tombstones
 from statemachine.cluster.active_time import update_active_time_of_all_configs
 from statemachine.cluster.stage_needs import update_needs_of_unfinished_items
 from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
-from statemachine.commands.cluster import (
-    ChangeSetting,
-    ConfigureVoters,
-    PauseCluster,
-    RecordAuditEvent,
-)
+from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.configs import ChangeConfig
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import EVENT_DETAILS
+from statemachine.feature_levels import EVENT_DETAILS, PROGRESS_TIMES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -128,6 +123,8 @@ def set_cluster_paused(txn: Txn, cmd: PauseCluster) -> bool:
     cluster = txn.cluster
     if cluster.paused != cmd.paused:
         txn.cluster = replace(cluster, paused=cmd.paused, pause_reason=cmd.reason if cmd.paused else "")
+        if not cmd.paused and cluster.supports(PROGRESS_TIMES):
+            txn.cluster = replace(txn.cluster, resumed_at_ms=txn.now_ms)
         update_active_time_of_all_configs(txn)
         txn.emit("ClusterPaused" if cmd.paused else "ClusterResumed", "cluster", reason=cmd.reason)
     return cmd.paused

@@ -14,15 +14,7 @@ from statemachine import stored_texts
 from statemachine.accounting import game_statistics, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.jobs import (
-    CompleteJob,
-    FailJob,
-    ReleaseJob,
-    RenewJobs,
-    ReportJob,
-    RestartJob,
-    StopJob,
-)
+from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, RestartJob, StopJob
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
@@ -214,7 +206,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     game_count = cmd.counts.get("games", 0)
     speeds.record_job_speed(txn, job, game_count)
-    usage.record_job_usage(txn, job, game_count)
+    usage.record_job_usage(txn, job, game_count, has_result=True)
     spending.record_job_spending(txn, job)
     if job.stop_class and not work.command:
         quarantine.record_job_failure_against_node(txn, job.peer)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS
+from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, PROGRESS_TIMES
 from statemachine.types import VoterInfo
 from statemachine.versioned_structs import SinceLevel
 
@@ -33,6 +33,8 @@ class Cluster(Struct, frozen=True, gc=False):
     #: By node, the configs that have training states among its orphans. The tuple is empty for a node that has not
     #: reported since a restore or recovery. A node that has reported no such state has no entry.
     orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(ORPHAN_ORIGINS)] = UNSET
+    #: When the last pause of the cluster ended.
+    resumed_at_ms: Annotated[int | UnsetType, SinceLevel(PROGRESS_TIMES)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""

@@ -9,6 +9,7 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine.feature_levels import (
     BRANCH_POSITION_COUNTS,
     EXPERIMENT_BRANCHES,
+    PROGRESS_TIMES,
     RECORDED_RATINGS,
     SPENDING_ACCOUNTING,
 )
@@ -91,6 +92,12 @@ class Usage(Struct, frozen=True, gc=False):
     #: Number of games played in `total_ms`.
     games: int
     at_ms: int
+    #: When the last job that made progress ended, or 0.
+    progress_at_ms: Annotated[int | UnsetType, SinceLevel(PROGRESS_TIMES)] = UNSET
+
+    @property
+    def last_progress_ms(self) -> int:
+        return self.at_ms if self.progress_at_ms is UNSET else self.progress_at_ms
 
 
 def speed_key(work_type: str, config: str, device: str, sharers: int) -> str:
