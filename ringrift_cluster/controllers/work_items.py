@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, count, islice
 from typing import NamedTuple
@@ -9,6 +10,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from executors.jobs.templates import derive_seed_from_id
+from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from statemachine import generated_ids
 from statemachine.cluster.tombstones import find_config_tombstone
 from statemachine.commands import Command
@@ -21,6 +23,7 @@ from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import availability
+from statemachine.work.chains import list_item_and_later_stages
 
 #: Delay before a permanently failed work item is queued again under the next number.
 RETRY_AFTER_MS = 600_000
@@ -147,12 +150,12 @@ def list_numbered_items_and_next_names(state: State, series: ItemSeries, more: i
     return items, list(islice(chain([name], names), max(more, 0)))
 
 
-def choose_next_item_name(state: State, series: ItemSeries) -> str | None:
+def choose_next_item_name(state: State, series: ItemSeries) -> str | StageObstacle:
     """Return the name for the next work item of a series.
 
-    Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
-    of a failure. An item that was cancelled because of its inputs, or that produced no new model, is replaced without
-    a delay, since the next item reads other files.
+    The item waits while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the
+    cause of a failure. An item that was cancelled because of its inputs, or that produced no new model, is replaced
+    without a delay, since the next item reads other files.
     """
     items, (name,) = list_numbered_items_and_next_names(state, series)
     if not items:
@@ -160,9 +163,32 @@ def choose_next_item_name(state: State, series: ItemSeries) -> str | None:
     previous = items[-1]
     if get_item_reason_code(previous) in (ReasonCode.LOST_INPUT, ReasonCode.OUTDATED_INPUT, ReasonCode.UNCHANGED_MODEL):
         return name
-    if previous.status in OPEN_WORK or state.now_ms < compute_retry_time_ms(state, previous):
-        return None
-    return name
+    if previous.status in OPEN_WORK:
+        return build_wait_for_item(previous)
+    wait_ms = compute_retry_time_ms(state, previous) - state.now_ms
+    if wait_ms <= 0:
+        return name
+    links = [*reversed(list_transitive_dependencies(state, previous)), *list_item_and_later_stages(state, previous)]
+    item = next((link for link in links if link.status is not WorkStatus.COMPLETED), previous)
+    cause = f"{item.work} ({item.status}) will be retried in {math.ceil(wait_ms / 60_000)} min"
+    remedy = "" if item.status is WorkStatus.COMPLETED else f"to retry now, run `ringrift-node jobs retry {item.work}`"
+    return StageObstacle(Wait.RETRY, cause, remedy, item.reason[:300], item.work)
+
+
+def build_wait_for_item(item: Work) -> StageObstacle:
+    return StageObstacle(Wait.WORK, f"waiting for {item.work}", work=item.work)
+
+
+def find_queue_obstacle(state: State, key: str, work_type: str, stage: Stage) -> StageObstacle | None:
+    """Return the reason why the state machine would refuse another item of a stage."""
+    if state.template(stage.template) is None:
+        remedy = f"run `ringrift-node settings set template/{stage.template} JSON`"
+        return StageObstacle(Wait.PERSON, f"the setting template/{stage.template} is missing", remedy)
+    pending_count = state.index.count_open_items(work_type, key, WorkStatus.PENDING)
+    if pending_count >= state.limits.pending_per_class:
+        remedy = f"cancel items, or run `ringrift-node settings change limits pending_per_class={2 * pending_count}`"
+        return StageObstacle(Wait.PERSON, f"the {work_type} queue of {key} is full", remedy)
+    return None
 
 
 def count_items_of_series(state: State, series: ItemSeries) -> int:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 
-from ringrift_cluster.controllers.work_items import build_training_series, list_numbered_items_and_next_names
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
 from statemachine.origins import get_model_origin
 from statemachine.schema.artifacts import Artifact
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.window import all_item_inputs
 
@@ -17,22 +16,6 @@ from statemachine.work.window import all_item_inputs
 MAX_LISTED_FILES = 3
 #: Matches the name of an input file without its extension, or the SHA-256 digest of an artifact.
 _FILE = re.compile(r"games-[0-9]{4,}|[0-9a-f]{64}")
-
-
-def find_latest_failed_training_item(state: State, key: str) -> Work | None:
-    """Return the latest failed training or preprocessing item since the config's last model.
-
-    Return None if there is no such item, or if one of its input files has since been removed.
-    """
-    training_items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
-    # The newest training item may be a retry that is still running, so also check its predecessor.
-    for training in reversed(training_items[-2:]):
-        chain = list_training_and_preprocessing_items(state, training)
-        if any(digest not in state.artifacts for digest in chain[-1].reads):
-            return None
-        if failed := next((item for item in chain if item.status is WorkStatus.FAILED), None):
-            return failed
-    return None
 
 
 def suggest_game_files_to_remove(state: State, failed: Work) -> str:

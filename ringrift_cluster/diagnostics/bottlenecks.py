@@ -7,23 +7,25 @@ from collections.abc import Iterable, Mapping
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
+from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.selfplay_limits import (
+    compute_mean_games_per_job,
+    fills_cluster,
+    get_usable_job_count,
+)
 from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
-from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
-from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, fills_cluster, get_usable_job_count
 from statemachine import queries
 from statemachine.accounting.durations import get_selfplay_fixed_ms
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import INDEPENDENT_STAGES
-from statemachine.jobs import input_waits
 from statemachine.schema.figures import Totals
-from statemachine.schema.jobs import Job
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.timings import PipelineTimings
-from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig, SizeName
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Needs
@@ -44,6 +46,7 @@ class BottleneckFinder:
 
     def __init__(self, state: State) -> None:
         self._state = state
+        self._pipelines = PipelineInspector(state)
         self._nodes = get_node_cache(state)
         self._nodes.refresh(state)
         enabled_configs = {key: config for key, config in state.configs().items() if config.enabled}
@@ -70,7 +73,10 @@ class BottleneckFinder:
                 f"room for {format_count(max_jobs, 'job')} on {slots} slots" if max_jobs < own_slots - 0.5 else ""
             )
         machine_time = _divide_machine_time(state.timings.get(key))
-        limit = _describe_waiting_training(state, key)
+        stage, obstacle = self._pipelines.find_origin_of_wait(key)
+        if stage == "selfplay" and obstacle.is_fault:
+            return None  # The config's activity shows this obstacle, for which there is no kind of bottleneck.
+        limit = _describe_waiting_training(state, obstacle) if stage != "selfplay" else None
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:
@@ -151,26 +157,12 @@ def _is_mostly_startup(machine_time: MachineTimeShares | None) -> bool:
     return machine_time is not None and machine_time.startup >= MAX_STARTUP_PERCENT
 
 
-def _describe_waiting_training(state: State, key: str) -> _Limit | None:
-    item = find_unfinished_training_item(state, key)
-    if item is None or item.status not in OPEN_WORK:
+def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit | None:
+    item = state.work.get(obstacle.work)
+    waited_ms = state.now_ms - item.ready_at_ms if item and item.status is WorkStatus.PENDING else 0
+    if not obstacle.is_fault and waited_ms <= MAX_TRAINING_WAIT_MS:
         return None
-    if item.status in LIVE_WORK:
-        job = state.jobs[item.job]
-        is_waiting = is_job_on_unreachable_node(state, job) or _waits_for_file_of_unreachable_node(state, job)
-    else:
-        is_waiting = not item.spec.depends_on and state.now_ms - item.created_at_ms > MAX_TRAINING_WAIT_MS
-    advice = f"run `ringrift-node why {item.work}`"
-    return (BottleneckKind.TRAINING, "training, which is waiting for a node", advice) if is_waiting else None
-
-
-def _waits_for_file_of_unreachable_node(state: State, job: Job) -> bool:
-    if not input_waits.is_preparing(job):
-        return False
-    unreachable_nodes = {name for name, node in state.peers.items() if node.status is not PeerStatus.ALIVE}
-    if not unreachable_nodes:
-        return False
-    return any(unreachable_nodes.issuperset(file.holders) for file in input_waits.iter_missing_files(state, job))
+    return BottleneckKind.TRAINING, f"training, because {obstacle.cause}", obstacle.remedy or "no action is needed"
 
 
 def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.experiments.growth import find_running_attempt, list_equal_time_tests
-from ringrift_cluster.controllers.experiments.growth_rules import (
-    decide_growth,
-    explain_growth_hold,
-    find_network_size,
-)
+from ringrift_cluster.controllers.experiments.growth import find_running_attempt, list_equal_time_tests, plan_attempt
+from ringrift_cluster.controllers.experiments.growth_rules import decide_growth, find_network_size
+from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.protocol.configs import NetworkView
 from statemachine import queries
 from statemachine.schema.branches import Branch, BranchStatus
-from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.state import State
 from statemachine.tallies import total_games
 
@@ -37,18 +33,15 @@ def build_network_view(state: State, key: str) -> NetworkView | None:
 
 def describe_attempt_step(state: State, attempt: Branch) -> str:
     """Say in a few words what a running growth attempt is doing."""
-    if hold := explain_growth_hold(state, attempt.spec.parent):
-        return hold
+    decision = plan_attempt(state, attempt)
+    if isinstance(decision, StageObstacle) and decision.wait is not Wait.WORK:
+        return decision.cause
     model = state.models.get(queries.champion_digest(state, attempt.branch))
     if model is None:
         return "creating the larger network"
     if not model.generation or find_unfinished_training_item(state, attempt.branch):
         return "training the larger network"
     tests = list_equal_time_tests(state, model.digest)
-    if tests and tests[-1].status in (GauntletStatus.REJECTED, GauntletStatus.INCONCLUSIVE):
-        return "waiting for new games"
-    if tests and tests[-1].status is GauntletStatus.ABANDONED:
-        return "equal-time test failed; retrying"
     return f"equal-time test: {total_games(tests[-1].tally) if tests else 0:,} games"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 
-from ringrift_cluster.diagnostics.config_advice import describe_branch_restart, describe_config_change, is_set_by_branch
+from ringrift_cluster.controllers.config_advice import describe_branch_restart, describe_config_change, is_set_by_branch
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.protocol.setting_fields import list_stage_paths
 from ringrift_cluster.scheduler.shortfalls import MIB, Shortfall

@@ -2,52 +2,56 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice, takewhile
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
+from ringrift_cluster.controllers.evaluation.calibration import compute_seat_calibration
 from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
-from ringrift_cluster.controllers.training.promotion import list_open_gating_matches
-from ringrift_cluster.diagnostics import activity
-from ringrift_cluster.diagnostics.error_lines import find_last_job, summarize_error
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageProgress, StageState
+from ringrift_cluster.controllers.obstacles import Wait, find_pause
+from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
+from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
+from ringrift_cluster.diagnostics.error_lines import find_last_job, summarize_error, summarize_item_error
+from ringrift_cluster.diagnostics.pipeline import MAX_CHECKED_ITEMS, PipelineInspector
+from ringrift_cluster.protocol.overview import GatingProgress, StageOverview, StageProgress, StageState
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
-from statemachine import queries
+from ringrift_cluster.scheduler.selfplay_failures import MAX_SCANNED_FAILURES, find_selfplay_failures
+from statemachine.commands.origins import Purpose
+from statemachine.evaluation import sprt
+from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.jobs.retries import NO_PROGRAM_ERROR
-from statemachine.models.training_states import find_reason_training_must_wait
-from statemachine.origins import is_pipeline_item
+from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.schema.branches import BranchStatus
-from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.work.gang_members import find_member_that_failed_gang
+from statemachine.work.window import totals_with_shared_games
 
-#: Number of a stage's running items, and of its queued items, that are checked for a failed attempt.
-MAX_CHECKED_ITEMS = 16
+#: Number of a config's newest models that are checked for a failed gating test.
+MAX_CHECKED_MODELS = 16
+#: Maximum length of a cause with its remedy, or of a quoted error.
+MAX_DETAIL = 600
+STAGE_LABELS = {"selfplay": "self-play", "initial": "first model"}
 
-#: The IDs of the work items that have a job, by work type and config.
-LiveItems = Mapping[tuple[str, str], Sequence[str]]
 PipelineSource = Callable[[], Pipeline]
 
 
-def collect_live_items(state: State) -> LiveItems:
-    live_items: dict[tuple[str, str], list[str]] = {}
-    for names in state.index.live_jobs.values():
-        for name in names:
-            job = state.jobs[name]
-            live_items.setdefault((job.work_type, job.config), []).append(job.work)
-    return live_items
+class _Failure(NamedTuple):
+    summary: str
+    error: str
+    job: str = ""
 
 
 def describe_stages(
-    state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: PipelineSource | None
+    state: State, key: str, pipelines: PipelineInspector, get_pipeline: PipelineSource | None
 ) -> list[StageOverview]:
     """Return self-play, training and gating, or nothing for a config that only plays tests or a branch that has ended.
 
@@ -55,48 +59,46 @@ def describe_stages(
     such a stage is reported as queued.
     """
     branch = state.branches.get(key)
-    if config.evaluation_only or (branch is not None and branch.status is not BranchStatus.RUNNING):
+    if state.configs()[key].evaluation_only or (branch is not None and branch.status is not BranchStatus.RUNNING):
         return []
-    inspector = _StageInspector(state, key, config, live_items, get_pipeline)
+    inspector = _StageInspector(state, key, pipelines, get_pipeline)
     stages = [inspector.describe_selfplay(), inspector.describe_training(), inspector.describe_gating()]
-    return [replace(stage, detail=stage.detail.partition("\n")[0][: activity.MAX_DETAIL]) for stage in stages]
+    return [replace(stage, detail=shorten_detail(stage.detail)) for stage in stages]
 
 
-def describe_retry(state: State, key: str, config: GameConfig, live_items: LiveItems) -> activity.Activity | None:
-    """Describe a failed stage of a running or waiting config, so that its activity agrees with its stages."""
-    for stage in describe_stages(state, key, config, live_items, None):
-        if stage.state in (StageState.RETRYING, StageState.FAILING):
-            label = activity.STAGE_LABELS.get(stage.stage, stage.stage)
-            return activity.Activity(ConfigState.FAILING, f"{label} failed; retrying", stage.detail)
-    return None
+def shorten_detail(text: str) -> str:
+    return text.partition("\n")[0][:MAX_DETAIL]
 
 
 class _StageInspector:
     """Describes the stages of one config. Each stage starts with its progress, to which its condition is added."""
 
     def __init__(
-        self, state: State, key: str, config: GameConfig, live_items: LiveItems, get_pipeline: PipelineSource | None
+        self, state: State, key: str, pipelines: PipelineInspector, get_pipeline: PipelineSource | None
     ) -> None:
         self._state = state
         self._key = key
-        self._config = config
-        self._live_items = live_items
+        self._config = state.configs()[key]
+        self._pipelines = pipelines
         self._get_pipeline = get_pipeline
 
     def describe_selfplay(self) -> StageOverview:
         state, key = self._state, self._key
-        games = activity.count_new_games(state, key, self._config)
-        stage = StageOverview(
-            stage="selfplay", state=StageState.WAITING, summary=activity.describe_new_games(games), progress=games
-        )
+        totals = totals_with_shared_games(state, key)
+        games, target = totals.untrained_game_count if totals else 0, self._config.training.games_between
+        summary = f"{games:,} of {target:,} games" if games < target else f"{games:,} new games"
+        progress = StageProgress(games, target, "games")
+        stage = StageOverview(stage="selfplay", state=StageState.WAITING, summary=summary, progress=progress)
+        failing = find_selfplay_failures(state, key)
+        failure = _describe_failed_item(state, state.work[failing.work], failing.count) if failing else None
         newest_file = next(reversed(state.index.artifacts.get(("games", key), ())), None)
         succeeded_at_ms = state.artifacts[newest_file[1]].created_at_ms if newest_file else 0
-        return self._add_condition(stage, ["selfplay"], activity.describe_failed_selfplay(state, key), succeeded_at_ms)
+        return self._add_condition(stage, ["selfplay"], failure, succeeded_at_ms)
 
     def describe_training(self) -> StageOverview:
         state, key = self._state, self._key
-        work_types = activity.list_model_stages(self._config)
-        if key in state.index.models:
+        work_types = [name for name in self._config.stages if name not in ("selfplay", "evaluation")]
+        if key in state.index.champions:
             work_types.remove("initial")
         totals = state.totals.get(key)
         subject = "first model" if "initial" in work_types else f"g{totals.generations + 1 if totals else 1}"
@@ -105,10 +107,15 @@ class _StageInspector:
             stage = _add_job_progress(stage, state.jobs[item.job], subject)
         newest_model = next(reversed(state.index.models.get(key, ())), None)
         succeeded_at_ms = state.models[newest_model[1]].created_at_ms if newest_model else 0
-        failure = activity.describe_failed_model_stage(state, key, self._config)
+        failed_items = _list_failed_model_items(state, key, work_types, succeeded_at_ms)
+        failure = None
+        if failed_items and not stage.job:
+            latest = max(failed_items, key=lambda item: item.finished_at_ms)
+            attempts = sum(item.attempts for item in failed_items if item.spec.work_type == latest.spec.work_type)
+            failure = _describe_failed_item(state, latest, attempts)
         stage = self._add_condition(stage, work_types, failure, succeeded_at_ms)
         # Otherwise the state would alternate between failing and retrying with every further attempt.
-        if stage.state is StageState.RETRYING and activity.list_failed_model_items(state, key, self._config):
+        if stage.state is StageState.RETRYING and failed_items:
             return replace(stage, state=StageState.FAILING)
         return stage
 
@@ -118,11 +125,11 @@ class _StageInspector:
         tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
         test = next((test for test in tests if classify_gauntlet_kind(test) is PlayerTestKind.GATING), None)
         if test is not None:
-            progress = activity.compute_gating_progress(state, self._config, test)
+            progress = _compute_gating_progress(state, self._config, test)
             games = format_count(total_games(test.tally), "game")
             summary = f"{self._name_model(test.spec.candidate)}: {games}, LLR {progress.llr:z.1f}"
             stage = replace(stage, summary=summary, gating=progress)
-        elif candidates := queries.candidate_digests(state, key):
+        elif candidates := list_untested_candidates(state, key):
             next_candidate = candidates[-1 if self._config.training.is_independent else 0]
             stage = replace(stage, summary=f"next: {self._name_model(next_candidate)}")
         elif tests:
@@ -132,56 +139,58 @@ class _StageInspector:
         items = (item for test in tests for item in list_evaluations_of_match(state, test.spec.gauntlet))
         succeeded_at_ms = max((item.finished_at_ms for item in items if item.status is WorkStatus.COMPLETED), default=0)
         since_ms = max([succeeded_at_ms, *(test.started_at_ms for test in tests)]) if tests else state.now_ms
-        return self._add_condition(stage, ["evaluation"], activity.describe_failed_gating(state, key), since_ms)
+        failure = None
+        undecided = next(iter_candidates_with_failed_evaluation(state, key, MAX_CHECKED_MODELS), None)
+        if undecided is not None and not tests:
+            failure = _Failure(f"gating {self._name_model(undecided.digest)} failed", undecided.reason)
+        stage = self._add_condition(stage, ["evaluation"], failure, since_ms)
+        if stage.state in (StageState.FAILING, StageState.RETRYING, StageState.BLOCKED):
+            return stage
+        return replace(stage, detail=describe_withheld_promotion(state, key) or stage.detail)
 
     def _name_model(self, digest: str) -> str:
         model = self._state.models.get(digest)
         return f"g{model.generation}" if model else digest[:12]
 
     def _add_condition(
-        self, stage: StageOverview, work_types: Sequence[str], failure: activity.Activity | None, succeeded_at_ms: int
+        self, stage: StageOverview, work_types: Sequence[str], failure: _Failure | None, succeeded_at_ms: int
     ) -> StageOverview:
         """Add the most important condition of a stage, which consists of `work_types` in pipeline order."""
         state, key = self._state, self._key
-        job_count = sum(activity.count_live_items(state, key, work_type) for work_type in work_types)
+        job_count = sum(count_live_items(state, key, work_type) for work_type in work_types)
         stage = replace(stage, jobs=job_count)
-        if not job_count and activity.is_config_paused(state, key, self._config):
+        if not job_count and find_pause(state, key):
             return replace(stage, state=StageState.PAUSED)
         if failure is not None:
-            item = state.work.get(failure.work)
-            job = find_last_job(state, item).job if item and item.grants else ""
-            return replace(stage, state=StageState.FAILING, summary=failure.summary, detail=failure.detail, job=job)
+            return replace(
+                stage, state=StageState.FAILING, summary=failure.summary, detail=failure.error, job=failure.job
+            )
         if failed_job := self._find_failed_attempt(work_types, succeeded_at_ms):
             detail = summarize_error(failed_job.error)
             return replace(stage, state=StageState.RETRYING, detail=detail, job=failed_job.job)
+        work_type = next((name for name in ("initial", "training") if name in work_types), work_types[0])
+        obstacle = self._pipelines.examine_stage(key, work_type)
+        if obstacle.wait in (Wait.NODE, Wait.PERSON):
+            return replace(stage, state=StageState.BLOCKED, detail=obstacle.sentence)
         if job_count:
             return replace(stage, state=StageState.RUNNING)
-        return self._add_reason_for_wait(stage, work_types)
+        for name in work_types:
+            if state.index.count_open_items(name, key, WorkStatus.PENDING):
+                return self._add_reason_for_queue(stage, name)
+        return replace(stage, detail=self._pipelines.explain_idle_stage(key, work_type).sentence)
 
-    def _add_reason_for_wait(self, stage: StageOverview, work_types: Sequence[str]) -> StageOverview:
-        state, key, config = self._state, self._key, self._config
-        for work_type in work_types:
-            if state.template(template := config.stages[work_type].template) is None:
-                return replace(stage, state=StageState.BLOCKED, detail=f"the setting template/{template} is missing")
-            if not state.index.count_open_items(work_type, key, WorkStatus.PENDING):
-                continue
-            views = self._get_pipeline().stages if self._get_pipeline else ()
-            view = next((view for view in views if view.stage == work_type), None)
-            # In a large cluster the pipeline is cached, and can be older than the item.
-            if view is None or not view.pending or view.running or view.starting:
-                return replace(stage, state=StageState.QUEUED)
-            _, _, reason = view.state.partition(": ")
-            return replace(stage, state=StageState.BLOCKED if view.is_blocked else StageState.QUEUED, detail=reason)
-        work_type = next((name for name in ("initial", "training") if name in work_types), work_types[0])
-        is_blocked = work_type == "training" and find_reason_training_must_wait(state, key) is not None
-        reason = explain_idle_stage(state, key, config, work_type)
-        return replace(stage, state=StageState.BLOCKED if is_blocked else StageState.WAITING, detail=reason)
+    def _add_reason_for_queue(self, stage: StageOverview, work_type: str) -> StageOverview:
+        views = self._get_pipeline().stages if self._get_pipeline else ()
+        view = next((view for view in views if view.stage == work_type), None)
+        # In a large cluster the pipeline is cached, and can be older than the item.
+        if view is None or not view.pending or view.running or view.starting:
+            return replace(stage, state=StageState.QUEUED)
+        _, _, reason = view.state.partition(": ")
+        return replace(stage, state=StageState.BLOCKED if view.is_blocked else StageState.QUEUED, detail=reason)
 
     def _iter_live_items(self, work_types: Sequence[str]) -> Iterator[Work]:
-        """Yield the pipeline's items that have a job. The state can have changed since `live_items` was collected."""
         for work_type in work_types:
-            items = (self._state.work.get(name) for name in self._live_items.get((work_type, self._key), ()))
-            yield from (item for item in items if item and item.job in self._state.jobs and is_pipeline_item(item))
+            yield from filter(is_pipeline_item, self._pipelines.iter_live_items(self._key, work_type))
 
     def _find_failed_attempt(self, work_types: Sequence[str], since_ms: int) -> Job | None:
         """Return the stage's latest job whose program has failed after `since_ms`, unless a retry has got further."""
@@ -189,8 +198,7 @@ class _StageInspector:
         items = list(islice(self._iter_live_items(work_types), MAX_CHECKED_ITEMS))
         live_jobs = [state.jobs[item.job] for item in items]
         for work_type in work_types:
-            if group := state.index.group(work_type, self._key):
-                items += [state.work[name] for _, _, name in islice(group.queue, MAX_CHECKED_ITEMS)]
+            items += self._pipelines.list_first_queued_items(self._key, work_type)
             failures = reversed(state.index.open_failures.get((work_type, self._key), ()))
             items += [state.work[name] for _, name in islice(failures, 1)]
         jobs = (_find_job_with_program_error(state, item) for item in items if is_pipeline_item(item))
@@ -198,6 +206,38 @@ class _StageInspector:
         if latest is None or latest.finished_at_ms <= since_ms:
             return None
         return None if any(_has_got_further(job, latest) for job in live_jobs) else latest
+
+
+def count_live_items(state: State, key: str, stage: str) -> int:
+    return sum(state.index.count_open_items(stage, key, status) for status in LIVE_WORK)
+
+
+def _compute_gating_progress(state: State, config: GameConfig, test: Gauntlet) -> GatingProgress:
+    calibration = compute_seat_calibration(state, config, test)
+    sample = sprt.build_gauntlet_score_sample(test, calibration.self_play_sample if calibration else None)
+    sequential_test = sprt.build_gauntlet_sprt(test)
+    return GatingProgress(test.spec.gauntlet, sequential_test.llr(sample), *sequential_test.bounds)
+
+
+def _list_failed_model_items(state: State, key: str, stages: Sequence[str], since_ms: int) -> list[Work]:
+    """Return the items of the model stages that have used up their attempts after `since_ms`."""
+    if branch := state.branches.get(key):
+        since_ms = max(since_ms, branch.started_at_ms)
+    failed_items = []
+    for stage in stages:
+        newest_first = islice(reversed(state.index.failed.get((stage, key), ())), MAX_SCANNED_FAILURES)
+        for _, name in takewhile(lambda entry: entry[0] > since_ms, newest_first):
+            # Items that users have submitted do not block the pipeline.
+            if get_item_origin(state.work[name]).purpose in (Purpose.TRAINING, Purpose.INITIAL):
+                failed_items.append(state.work[name])
+    return failed_items
+
+
+def _describe_failed_item(state: State, item: Work, failure_count: int) -> _Failure:
+    label = STAGE_LABELS.get(item.spec.work_type, item.spec.work_type)
+    repetitions = f" {failure_count} times" if failure_count > 1 else ""
+    job = find_last_job(state, item).job if item.grants else ""
+    return _Failure(f"{label} failed{repetitions}", summarize_item_error(state, item), job)
 
 
 def _find_job_with_program_error(state: State, item: Work) -> Job | None:

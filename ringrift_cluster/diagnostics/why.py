@@ -28,7 +28,7 @@ from ringrift_cluster.diagnostics.node_survey import (
     list_active_jobs_on_node,
     sample_evenly,
 )
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
 from ringrift_cluster.diagnostics.waiting_tests import explain_tests_that_avoid_node
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
@@ -36,12 +36,14 @@ from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
+from statemachine.commands.work import AddWork
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.origins import is_pipeline_item
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability, gang_members
@@ -80,17 +82,21 @@ class SchedulingExplainer:
     def __init__(self, state: State) -> None:
         self._state = state
         self._forecast = SchedulingForecast(state)
+        self.pipelines = PipelineInspector(state)
         self._surveys: dict[tuple[str, NodeRequirements], NodeSurvey] = {}
         #: The refusals of the items that have no node restrictions.
         self._refusals: dict[NodeSurvey, _Refusal] = {}
         self._occupied_by_urgent_work: dict[tuple[NodeSurvey, UrgencyKey, frozenset[str]], bool] = {}
 
     def _get_survey(self, item: Work) -> NodeSurvey:
-        state, spec = self._state, item.spec
-        demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
-        key = spec.work_type, demand
+        return self._get_survey_of_class(item.spec.work_type, item.spec.config, item.spec)
+
+    def _get_survey_of_class(self, work_type: str, config: str, spec: AddWork | Stage) -> NodeSurvey:
+        state = self._state
+        demand = build_node_requirements(state, work_type, config, state.resource_needs(spec), spec.template)
+        key = work_type, demand
         if key not in self._surveys:
-            self._surveys[key] = NodeSurvey(state, self._forecast, spec.work_type, demand)
+            self._surveys[key] = NodeSurvey(state, self._forecast, work_type, demand)
         return self._surveys[key]
 
     # --- Work items -------------------------------------------------------------------------------------------------
@@ -354,6 +360,17 @@ class SchedulingExplainer:
 
     # --- Nodes ------------------------------------------------------------------------------------------------------
 
+    def has_idle_node(self, key: str, stage: str) -> bool:
+        """Return whether a node has room for a job of a config's stage, and is not about to get another config's."""
+        state = self._state
+        survey = self._get_survey_of_class(stage, key, state.configs()[key].stages[stage])
+        assignments = self._forecast.assignment_by_node
+        return any(
+            survey.has_capacity(peer, list_active_jobs_on_node(state, peer.peer))
+            for peer in sample_evenly([*state.peers.values()])
+            if peer.peer not in assignments or state.work[assignments[peer.peer][0]].spec.config == key
+        )
+
     def explain_node(self, peer: Peer) -> Why:
         """Explain why a node is not given more work."""
         state, name = self._state, peer.peer
@@ -384,10 +401,11 @@ class SchedulingExplainer:
         test_limits = [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
         if not waiting:
             text = f"{activity}, and no items are pending"
-            configs = [(key, config) for key, config in sample_evenly([*state.configs().items()]) if config.enabled]
             idle_reasons = test_limits
-            for key, config in configs:
-                idle_reasons.append(Obstacle("no_work", f"{key}: {explain_idle_stage(state, key, config, 'selfplay')}"))
+            for key, config in sample_evenly([*state.configs().items()]):
+                if config.enabled:
+                    wait = self.pipelines.explain_idle_stage(key, "selfplay")
+                    idle_reasons.append(Obstacle("no_work", f"{key}: {wait.sentence}"))
             if not idle_reasons:
                 text += "; run `ringrift-node configs show` to see the next step of each config"
                 idle_reasons.append(Obstacle("no_work", text))

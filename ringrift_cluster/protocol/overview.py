@@ -155,6 +155,8 @@ class ConfigOverview(Struct, frozen=True, kw_only=True):
     stages: list[StageOverview] = []
     #: Null if the config is not being trained, is failing, or has not been measured yet.
     bottleneck: Bottleneck | None = None
+    #: The cause and the command, if the next model or a promotion waits for a person.
+    required_action: str = ""
 
 
 class QuarantinedNode(Struct, frozen=True):

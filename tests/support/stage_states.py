@@ -2,12 +2,43 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from ringrift_cluster.api.routes.pipeline import build_pipeline_status
+from ringrift_cluster.diagnostics.activity import Activity, describe_activity
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
+from statemachine.errors import Done
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
+from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.fleet import Fleet
+from tests.support.state_machine import change_setting
+
+
+def describe_config(fleet: Fleet, key: str) -> Activity:
+    state = fleet.state
+    explainer = SchedulingExplainer(state)
+    get_pipeline = partial(build_pipeline_status, state, key, state.configs()[key], explainer)
+    return describe_activity(state, key, explainer.pipelines, get_pipeline)
+
+
+def build_fleet_with_one_config(key: str, pacing: str = "lockstep", **options: Any) -> Fleet:
+    """Return a fleet with default timeouts, in which only this config of the demo is enabled."""
+    fleet = Fleet(**options)
+    fleet.apply(change_setting("timing", Timing()))
+    for name, config in fleet.state.stored_configs.copy().items():
+        training = replace(config.training, pacing=pacing, fixed_sizes=())
+        selfplay = replace(config.selfplay, played_by="champion")
+        config = replace(config, enabled=name == key, training=training, selfplay=selfplay)
+        (result,) = fleet.apply(change_setting(f"config/{name}", config))
+        assert isinstance(result, Done), result
+    return fleet
 
 
 def run_until_job(fleet: Fleet, prefix: str) -> Job:

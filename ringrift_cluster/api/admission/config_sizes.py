@@ -9,9 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
+from ringrift_cluster.controllers.training.selfplay_limits import compute_mean_games_per_job
 from ringrift_cluster.protocol.configs import ChangedValue
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job
 from statemachine.errors import Code
 from statemachine.schema.figures import Totals
 from statemachine.settings.automatic_sizes import FIXED_SIZES, SIZE_NAMES, list_sizes_of_paths

@@ -16,9 +16,11 @@ from ringrift_cluster.api.reads import build_unknown_config_error, read_state, r
 from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.controllers.obstacles import Wait
+from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
 from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
-from ringrift_cluster.diagnostics.stages import collect_live_items, describe_retry, describe_stages
+from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.ratings import RatingCache
@@ -53,7 +55,6 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
     """
     # The scheduling pass is computed once, not once per config.
     get_explainer = cache(SchedulingExplainer)
-    get_live_items = cache(collect_live_items)
     get_bottleneck_finder = cache(BottleneckFinder)
 
     def read_row(state: State, key: str) -> _UnratedRow | None:
@@ -67,14 +68,16 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
                 state, key, lambda: build_pipeline_status(state, key, config, get_explainer(state))
             )
 
-        activity = describe_activity(state, key, config, get_pipeline)
-        if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
-            activity = describe_retry(state, key, config, get_live_items(state)) or activity
+        pipelines = get_explainer(state).pipelines
+        activity = describe_activity(state, key, pipelines, get_pipeline)
         row = _build_row(state, key, activity)
         if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
             row = replace(row, bottleneck=get_bottleneck_finder(state).find_bottleneck(key, config))
+        _, obstacle = pipelines.find_origin_of_wait(key)
+        request = obstacle.sentence if obstacle.wait is Wait.PERSON else describe_withheld_promotion(state, key)
+        row = replace(row, required_action=request)
         if query.stages:
-            row = replace(row, stages=describe_stages(state, key, config, get_live_items(state), get_pipeline))
+            row = replace(row, stages=describe_stages(state, key, pipelines, get_pipeline))
         return _UnratedRow(row, *champion_history.read_results_and_periods(state, key))
 
     entries = await read_state_per_key(call, lambda state: _list_configs(state, query.config), read_row, query)

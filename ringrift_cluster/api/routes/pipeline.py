@@ -9,7 +9,8 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.pipeline import build_low_gating_game_limit_warning, explain_idle_stage
+from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
+from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
@@ -63,12 +64,15 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
     if running or starting:
         counts = {"running": running, "starting": starting}
         summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
+        obstacle = reasons.pipelines.examine_stage(key, name)
+        if obstacle.is_fault:
+            summary += f"; {obstacle.sentence}"
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
         summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"
         is_blocked = reasons.is_item_blocked(state.work[first_item])
     else:
-        summary = explain_idle_stage(state, key, config, name)
+        summary = reasons.pipelines.explain_idle_stage(key, name).sentence
     # Keep only the first line of a job's error output, which summarizes the failure.
     summary = summary.partition("\n")[0]
     if name == "evaluation" and (failed := next(iter_candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
@@ -77,4 +81,6 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
         summary += f"; the last gating test of {model_name} failed and will be retried later: {failure_reason}"
     if name == "evaluation" and (warning := build_low_gating_game_limit_warning(state, key, config)):
         summary += f"; {warning}"
+    if name == "evaluation" and (request := describe_withheld_promotion(state, key)):
+        summary += f"; {request}"
     return StageView(name, running, pending, summary, starting, is_blocked)

@@ -21,6 +21,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.evaluation.rating_pairs import choose_most_informative_pair
+from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.work_items import (
     ItemSeries,
     cancel_item_with_lost_input,
@@ -113,7 +114,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
     for baseline in config.gate.baselines:
         _, games = get_head_to_head_score(state, key, player, baseline)
         name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, champion, baseline, games)))
-        if name is None:
+        if isinstance(name, StageObstacle):
             continue
         missing_games = config.gate.baseline_games - games
         # The baseline check compares a candidate with the champion's score against the first baseline.
@@ -138,7 +139,7 @@ def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig
     a, b = pair
     _, played_games = get_head_to_head_score(state, key, a, b)
     name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, a, b[:12], played_games)))
-    if name is None:
+    if isinstance(name, StageObstacle):
         return []
     games = config.gate.groups_per_job * games_per_group(config)
     pairing = Pairing(key, a, b, games, priority=get_rating_game_priority(config))

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from ringrift_cluster.controllers.obstacles import describe_settings_conflict
 from ringrift_cluster.scheduler.selfplay_failures import MIN_CONSECUTIVE_FAILURES
 from statemachine.accounting import spending
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.schema.branches import Branch, BranchStatus
-from statemachine.settings import branches as branch_settings
 from statemachine.state import State
 
 HOUR_MS = 3_600_000
@@ -46,7 +46,7 @@ def explain_why_branch_is_stalled(state: State, branch: Branch) -> str:
     """Explain why a running branch is not training. Return "" if the branch is training or has ended."""
     if branch.status is not BranchStatus.RUNNING:
         return ""
-    if conflict := describe_settings_conflict(state, branch):
+    if conflict := describe_settings_conflict(state, branch.branch):
         return conflict
     if branch.branch in state.paused_configs:
         return f"{branch.spec.parent} is paused"
@@ -56,16 +56,6 @@ def explain_why_branch_is_stalled(state: State, branch: Branch) -> str:
         return f"config/{branch.spec.parent} is not enabled"
     for stage, names in _iter_failing_stages(state, branch):
         return _describe_failures(state, stage, names)
-    return ""
-
-
-def describe_settings_conflict(state: State, branch: Branch) -> str:
-    """Explain why a branch's overrides conflict with its parent's current settings. Return "" if they do not."""
-    parent = branch.spec.parent
-    try:
-        branch_settings.build_branch_config(parent, state.settings[f"config/{parent}"].value, branch.spec.changes)
-    except ValueError as error:
-        return f"the branch's overrides conflict with the current config/{parent}: {error}"
     return ""
 
 

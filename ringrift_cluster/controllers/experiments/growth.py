@@ -25,6 +25,7 @@ from ringrift_cluster.controllers.experiments.growth_rules import (
     decide_growth,
     explain_growth_hold,
 )
+from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
 from ringrift_cluster.controllers.training.promotion import RETEST_AFTER_MS
 from ringrift_cluster.controllers.training.selfplay import queue_initial_model_creation
 from ringrift_cluster.controllers.training.train import (
@@ -32,7 +33,7 @@ from ringrift_cluster.controllers.training.train import (
     find_unfinished_training_item,
     repair_unfinished_training,
 )
-from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.controllers.work_items import build_wait_for_item, is_available
 from statemachine import generated_ids, queries
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
@@ -72,7 +73,7 @@ def grow_stalled_networks(state: State) -> list[Command]:
         if key in state.branches:
             continue
         if attempt := find_running_attempt(state, key):
-            commands += _advance_attempt(state, attempt)
+            commands += get_commands(plan_attempt(state, attempt))
         elif config.grows and config.network and (start := decide_growth(state, key, config, config.network).start):
             commands.append(start)
     return commands
@@ -93,12 +94,14 @@ def _end_attempt(attempt: Branch, status: BranchStatus, reason: str) -> list[Com
     return [EndBranch(attempt.branch, str(status), reason[:256])]
 
 
-def _advance_attempt(state: State, attempt: Branch) -> list[Command]:
+def plan_attempt(state: State, attempt: Branch) -> Decision:
     key, parent = attempt.branch, attempt.spec.parent
     if not state.configs()[parent].grows:
         return _end_attempt(attempt, BranchStatus.CANCELLED, "growth was turned off")
-    if explain_growth_hold(state, parent):
-        return []
+    if hold := explain_growth_hold(state, parent):
+        return StageObstacle(Wait.NOTHING, hold)
+    if obstacle := find_disabled_controller(state, "growth"):
+        return obstacle
     config, champion = state.configs()[key], queries.champion_digest(state, key)
     candidates = [digest for digest in queries.candidate_digests(state, key) if may_skip_gating_match(state, digest)]
     if candidates:
@@ -110,18 +113,18 @@ def _advance_attempt(state: State, attempt: Branch) -> list[Command]:
         return _end_attempt(attempt, BranchStatus.FAILED, "the larger network is no longer available on any node")
     model = state.models[champion]
     if training := find_unfinished_training_item(state, key):
-        return repair_unfinished_training(state, config, training)
+        return repair_unfinished_training(state, config, training) or build_wait_for_item(training)
     if not model.generation:
         return _queue_training(state, attempt, config)
     return _test_or_train_again(state, attempt, config, model)
 
 
-def _queue_training(state: State, attempt: Branch, config: GameConfig) -> list[Command]:
+def _queue_training(state: State, attempt: Branch, config: GameConfig) -> Decision:
     totals = state.totals[attempt.spec.parent]
     return build_training_items(state, attempt.branch, build_catch_up_config(state, attempt, config), totals)
 
 
-def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, model: Model) -> list[Command]:
+def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, model: Model) -> Decision:
     parent = attempt.spec.parent
     rival = queries.champion_digest(state, parent)
     # Voided games can reopen the test of an earlier model.
@@ -131,7 +134,7 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
             return _advance_test(state, config, test, model, rival)
     tests = list_equal_time_tests(state, model.digest)
     if any(get_review(test).needs_recheck for test in tests):
-        return []
+        return StageObstacle(Wait.TURN, "a verdict with voided games is being checked")
     won_test = _find_win_against_champion(tests, rival)
     head = _find_head_beyond_champion(state, parent)
     if won_test is not None and (not head or (_is_head_test(tests[-1]) and _is_won(tests[-1]))):
@@ -145,11 +148,11 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
                 note = latest.evidence.note if latest.evidence else ""
                 return _end_attempt(attempt, BranchStatus.FAILED, f"the equal-time test could not be played: {note}")
             if state.now_ms < latest.finished_at_ms + RETEST_AFTER_MS:
-                return []
+                return StageObstacle(Wait.RETRY, "equal-time test failed; retrying")
     if won_test is not None:
         rival = head
     if not is_available(state, rival):
-        return []
+        return StageObstacle(Wait.NODE, "no reachable node has the opponent's model")
     test_id = generated_ids.build_equal_time_test_id(attempt.branch, model.generation, len(tests))
     name = generated_ids.skip_taken_id(test_id, state.gauntlets, state.plans)
     opponent = f"{rival}@gumbel-mcts:{_choose_simulations(config)}"
@@ -207,11 +210,11 @@ def _advance_test(state: State, config: GameConfig, test: Gauntlet, model: Model
 
 def _train_again_or_give_up(
     state: State, attempt: Branch, config: GameConfig, model: Model, test: Gauntlet
-) -> list[Command]:
+) -> Decision:
     if model.generation >= MAX_MODELS:
         won, drawn, lost = wins_draws_losses(test.tally)
         reason = f"the larger network did not win at equal thinking time; its last score was +{won} ={drawn} -{lost}"
         return _end_attempt(attempt, BranchStatus.COMPLETED, reason)
     new_games = state.totals[attempt.spec.parent].games - state.totals[attempt.branch].games_at_training
     is_due = new_games >= state.configs()[attempt.spec.parent].training.games_between
-    return _queue_training(state, attempt, config) if is_due else []
+    return _queue_training(state, attempt, config) if is_due else StageObstacle(Wait.TURN, "waiting for new games")

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.network_sizes import count_weights, enlarge_network
+from ringrift_cluster.controllers.obstacles import are_promotions_manual
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
@@ -56,6 +57,8 @@ def explain_growth_hold(state: State, key: str) -> str:
         return f"{key} is paused"
     if has_trained_last_generation(state, key):
         return "the generations limit is reached"
+    if are_promotions_manual(state):
+        return "promotions are manual, and a larger network would replace the champion"
     return describe_if_target_elo_reached(state, key)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
@@ -27,7 +28,8 @@ def is_trained_by_pipeline(state: State, digest: str) -> bool:
 def list_overtaken_candidates(state: State, key: str, config: GameConfig, validated: Sequence[str]) -> list[str]:
     """Return the pipeline's candidates that need no gating match. `validated` have passed their baseline checks."""
     champion = state.models.get(queries.champion_digest(state, key))
-    if champion is None or not config.training.is_independent:
+    withheld = [digest for digest in list_withheld_candidates(state, key) if is_trained_by_pipeline(state, digest)]
+    if champion is None or not (config.training.is_independent or withheld):
         return []
     digests = queries.candidate_digests(state, key)
     candidates = [state.models[digest] for digest in digests if is_trained_by_pipeline(state, digest)]
@@ -37,6 +39,11 @@ def list_overtaken_candidates(state: State, key: str, config: GameConfig, valida
 
     def is_overtaken(model: Model) -> bool:
         if any(test.status is GauntletStatus.RUNNING for test in _list_tests(state, model)):
+            return False
+        # The newest withheld candidate takes the place of the champion that it would have become.
+        if withheld and model.seq <= state.models[withheld[-1]].seq:
+            return model.digest != withheld[-1]
+        if not config.training.is_independent:
             return False
         if model.seq < newest_tested_seq:
             return True

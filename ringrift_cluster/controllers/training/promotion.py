@@ -24,6 +24,16 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     iter_leftover_items_of_ended_matches,
     rated_player_name,
 )
+from ringrift_cluster.controllers.obstacles import (
+    NO_FIRST_MODEL,
+    Decision,
+    StageObstacle,
+    Wait,
+    are_promotions_manual,
+    find_disabled_controller,
+    get_commands,
+)
+from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates, needs_no_gating_match
 from ringrift_cluster.controllers.training.overtaken import (
     is_trained_by_pipeline,
     list_overtaken_candidates,
@@ -42,6 +52,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
+from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import (
     UNGATED,
@@ -49,12 +60,7 @@ from statemachine.models.registry import (
     may_skip_gating_match,
     participant_model_digest,
 )
-from statemachine.origins import (
-    add_test_origin,
-    build_pipeline_origin,
-    get_item_origin,
-    is_pipeline_test,
-)
+from statemachine.origins import add_test_origin, build_pipeline_origin, get_item_origin, is_pipeline_test
 from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus
@@ -69,30 +75,21 @@ RETEST_AFTER_MS = 600_000
 #: a match.
 MAX_TESTS = 5
 
+_NO_CANDIDATE = StageObstacle(Wait.STAGE, "waiting for a candidate", awaited_stage="training")
+_NO_BASELINE_RESULT = StageObstacle(Wait.TURN, "waiting for the baseline check of a candidate")
+_NO_MATCH_TIME = StageObstacle(
+    Wait.TURN, "matches have used their share of the machine time; the newest candidate is tested later"
+)
+
 
 def run_gauntlets(state: State) -> list[Command]:
-    """Start, advance and conclude the gating tests of each config, and promote the candidates that pass."""
+    """Start, advance and conclude the gating tests of each config, and promote the candidates that pass.
+
+    If this controller is disabled, it withholds only the replacement of a champion.
+    """
     commands: list[Command] = []
     for key, config in state.configs().items():
-        regression_check = _get_regression_check_name(state, key)
-        running_tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
-        # The `watch` and `growth` controllers advance their own tests.
-        tests = [
-            test
-            for test in running_tests
-            if test.spec.gauntlet != regression_check and not is_equal_time_test(state, test)
-        ]
-        for test in tests:
-            if key not in state.paused_configs or not is_pipeline_test(test):
-                commands += _advance_gating_match(state, config, test)
-        if not config.enabled or (tests and not config.training.is_independent):
-            continue
-        validated = _list_validated_candidates(state, key, config)
-        overtaken = list_overtaken_candidates(state, key, config, validated)
-        commands += skip_candidates(state, key, overtaken)
-        if not tests:
-            contenders = [digest for digest in validated if digest not in overtaken]
-            commands += _promote_first_model_or_start_gating(state, key, config, contenders)
+        commands += get_commands(plan_gating(state, key, config))
     commands += _end_gating_matches_of_ended_branches(state)
     commands += recheck_gauntlets_with_voided_games(state)
     for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
@@ -101,6 +98,36 @@ def run_gauntlets(state: State) -> list[Command]:
             cancellation = CancelWork(item.work, f"its test is over: {test.status}")
             commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.TEST_ENDED))
     return commands
+
+
+def plan_gating(state: State, key: str, config: GameConfig) -> Decision:
+    """Return the next step toward a decision on a config's candidates."""
+    if obstacle := find_disabled_controller(state, "promotion"):
+        return obstacle
+    regression_check = _get_regression_check_name(state, key)
+    # The `watch` and `growth` controllers advance their own tests.
+    tests = [
+        test
+        for test in list_open_gating_matches(state, key, GauntletStatus.RUNNING)
+        if test.spec.gauntlet != regression_check and not is_equal_time_test(state, test)
+    ]
+    commands: list[Command] = []
+    for test in tests:
+        if key not in state.paused_configs or not is_pipeline_test(test):
+            commands += _advance_gating_match(state, config, test)
+    contenders = []
+    if config.enabled and (not tests or config.training.is_independent):
+        validated = _list_validated_candidates(state, key, config)
+        overtaken = list_overtaken_candidates(state, key, config, validated)
+        commands += skip_candidates(state, key, overtaken)
+        settled = {*overtaken, *list_withheld_candidates(state, key)}
+        contenders = [digest for digest in validated if digest not in settled]
+    if tests:
+        name, hold = tests[0].spec.gauntlet, get_review(tests[0]).hold
+        cause = f"{name} waits for games" + (f" from other nodes: {hold.reason}" if hold else "")
+        return commands or StageObstacle(Wait.TURN, cause, f"see `ringrift-node tests show {name}`")
+    decision = _promote_first_model_or_start_gating(state, key, config, contenders)
+    return [*commands, *get_commands(decision)] or decision
 
 
 def _end_gating_matches_of_ended_branches(state: State) -> list[Command]:
@@ -133,10 +160,11 @@ def _get_regression_check_name(state: State, key: str) -> str:
 
 def list_untested_candidates(state: State, key: str) -> list[str]:
     """Return a config's candidate models that have not had a gating match yet, oldest first."""
+    withheld = list_withheld_candidates(state, key)
     waiting = [
         digest
         for digest in queries.candidate_digests(state, key)
-        if not get_failed_gauntlets_of_candidate(state.models[digest])
+        if not get_failed_gauntlets_of_candidate(state.models[digest]) and digest not in withheld
     ]
     if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
@@ -175,24 +203,18 @@ def _list_validated_candidates(state: State, key: str, config: GameConfig) -> li
     return [digest for digest in candidates if explain_baseline_check_failure(state, key, config, digest) == ""]
 
 
-def _promote_first_model_or_start_gating(
-    state: State, key: str, config: GameConfig, validated: list[str]
-) -> list[Command]:
+def _promote_first_model_or_start_gating(state: State, key: str, config: GameConfig, validated: list[str]) -> Decision:
     """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
-    if not validated:
-        return []
     champion = queries.champion_digest(state, key)
-    trusted = [digest for digest in validated if may_skip_gating_match(state, digest)]
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
-        return [PromoteModel(config=key, model=digest, previous="", evidence=evidence) for digest in trusted[:1]]
-    if config.gate.promote == "always":
-        for digest in trusted:
-            is_newer = state.models[digest].seq > state.models[champion].seq
-            if is_newer and is_available(state, digest):
-                evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
-                return [PromoteModel(config=key, model=digest, previous=champion, evidence=evidence)]
+        trusted = [digest for digest in validated if may_skip_gating_match(state, digest)]
+        return [PromoteModel(key, trusted[0], "", evidence)] if trusted else NO_FIRST_MODEL
+    for digest in validated:
+        if needs_no_gating_match(state, config, digest, champion) and is_available(state, digest):
+            return [PromoteModel(key, digest, champion, Evidence(kind=UNGATED, note="gate.promote is `always`"))]
 
+    obstacle = _NO_CANDIDATE
     waiting = list_untested_candidates(state, key)
     if config.training.is_independent:
         # The pipeline may always have a new candidate, which must not keep the model of a user waiting.
@@ -201,19 +223,25 @@ def _promote_first_model_or_start_gating(
         waiting.sort(key=lambda digest: is_trained_by_pipeline(state, digest))
     for digest in waiting:
         if digest not in validated:
-            continue
-        if not is_trained_by_pipeline(state, digest) or may_start_gating_match(state, key, config):
+            obstacle = _NO_BASELINE_RESULT
+        elif not is_trained_by_pipeline(state, digest) or may_start_gating_match(state, key, config):
             return [_build_gating_match(state, key, config, digest, champion)]
+        else:
+            obstacle = _NO_MATCH_TIME
 
     if has_trained_last_generation(state, key):
-        return []  # An undecided match would otherwise be extended indefinitely, and the config would never pause.
+        # An undecided match would otherwise be extended indefinitely, and the config would never pause.
+        return obstacle
 
     if state.cluster.supports(REPEATABLE_GATING):
         inconclusive_tests = _find_inconclusive_gating_matches(state, key)
         for digest in reversed(validated):
             test = inconclusive_tests.get(digest)
-            if test is None or not is_available(state, digest) or not may_start_routine_match(state, key, config):
+            if test is None or not is_available(state, digest):
                 continue
+            if not may_start_routine_match(state, key, config):
+                obstacle = _NO_MATCH_TIME
+                break
             has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
             if has_champion_changed or _describe_changed_conditions(state, config, test):
                 return [_build_gating_match(state, key, config, digest, champion)]
@@ -223,7 +251,7 @@ def _promote_first_model_or_start_gating(
     for digest in _list_candidates_to_retest(state, key, config):
         if digest in validated:
             return [_build_gating_match(state, key, config, digest, champion)]
-    return []
+    return obstacle
 
 
 def _build_gating_match(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> Command:
@@ -255,7 +283,7 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
             long_enough = command.evidence.games >= config.gate.floor_games
-            if against_champion and long_enough and is_promotable:
+            if against_champion and long_enough and is_promotable and not are_promotions_manual(state):
                 return [command, PromoteModel(spec.config, spec.candidate, champion, command.evidence)]
     return commands
 

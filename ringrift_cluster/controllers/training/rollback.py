@@ -20,6 +20,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     get_rating_game_priority,
     rated_player_name,
 )
+from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
 from ringrift_cluster.scheduler.match_budget import may_start_routine_match
 from statemachine import generated_ids, queries
@@ -92,7 +93,7 @@ def _queue_ungated_champion_check_games(state: State, key: str, config: GameConf
     model, reference = comparison.model.digest, comparison.reference.digest
     series = ItemSeries(generated_ids.build_ungated_check_stem(key, model, reference, comparison.games))
     name = choose_next_item_name(state, series)
-    if name is None or not is_available(state, model) or not is_available(state, reference):
+    if isinstance(name, StageObstacle) or not is_available(state, model) or not is_available(state, reference):
         return []
     player = rated_player_name(model, config)
     opponent = rated_player_name(reference, config)

@@ -13,6 +13,13 @@ from collections import Counter
 from collections.abc import Mapping
 
 from executors.jobs.templates import derive_seed_from_id
+from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
+from ringrift_cluster.controllers.training.selfplay_limits import (
+    compute_mean_games_per_job,
+    compute_selfplay_job_limit,
+    count_games_waiting_for_training,
+    fills_cluster,
+)
 from ringrift_cluster.controllers.training.selfplay_model import choose_selfplay_model
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_defaults import add_default_inputs
@@ -22,15 +29,10 @@ from ringrift_cluster.controllers.work_items import (
     choose_next_item_name,
     count_items_of_series,
     filter_models_read_by_unfinished_work,
+    find_queue_obstacle,
     get_params_scheduled_at_game_count,
 )
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
-from ringrift_cluster.scheduler.selfplay_limits import (
-    compute_mean_games_per_job,
-    compute_selfplay_job_limit,
-    count_games_waiting_for_training,
-    fills_cluster,
-)
 from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
@@ -61,11 +63,29 @@ def queue_selfplay(state: State) -> list[Command]:
     for key, config in enabled.items():
         if champions[key]:
             model = choose_selfplay_model(state, key, config)
+            cancellations = _cancel_outdated_items(state, key, config, model)
             commands += _cancel_jobs_of_collapsed_models(state, key)
-            commands += _refill_queue(state, key, config, model, targets.get(key, 0) + unreachable_jobs[key])
-        elif not any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
-            commands += queue_initial_model_creation(state, key, config)
+            commands += cancellations
+            target = targets.get(key, 0) + unreachable_jobs[key]
+            commands += get_commands(_refill_queue(state, key, config, model, target, len(cancellations)))
+        else:
+            commands += get_commands(plan_first_model(state, key, config))
     return commands
+
+
+def plan_selfplay(state: State, key: str, config: GameConfig) -> Decision:
+    """Return the item that a config gets whatever its share is, if it has no unfinished self-play."""
+    limit = compute_selfplay_job_limit(state, key, config, config.selfplay.games_per_job)
+    if isinstance(limit, StageObstacle):
+        return limit
+    return _refill_queue(state, key, config, choose_selfplay_model(state, key, config), target=1, cancelled_count=0)
+
+
+def plan_first_model(state: State, key: str, config: GameConfig) -> Decision:
+    """Return the item that creates the model of a config without a champion."""
+    if any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
+        return StageObstacle(Wait.STAGE, "the first model is not the champion yet", awaited_stage="evaluation")
+    return find_disabled_controller(state, "population") or queue_initial_model_creation(state, key, config)
 
 
 def _count_jobs_on_unreachable_nodes(state: State) -> Counter[str]:
@@ -101,7 +121,8 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         limits = {}
         for key, config in group.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
-            limits[key] = compute_selfplay_job_limit(state, key, config, job_games)
+            limit = compute_selfplay_job_limit(state, key, config, job_games)
+            limits[key] = 0 if isinstance(limit, StageObstacle) else limit
         total = sum(config.selfplay.stock for config in group.values())
         if any(fills_cluster(state, key) for key in group):
             capacity = nodes.count_selfplay_job_capacity(state, needs)
@@ -147,11 +168,13 @@ def divide_items_among_configs_by_share(
     return allocations
 
 
-def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> list[Command]:
+def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> Decision:
     series = build_initial_series(state, key)
     name = choose_next_item_name(state, series)
-    if name is None:
-        return []
+    if isinstance(name, StageObstacle):
+        return name
+    if obstacle := find_queue_obstacle(state, key, "initial", config.initial):
+        return obstacle
     # Vary the seed, because the seed of a rejected model would produce the same model again.
     model_count = len(state.index.models.get(key, ()))
     params = {"seed": str(derive_seed_from_id(f"{name}-{model_count}"))}
@@ -179,24 +202,32 @@ def _cancel_outdated_item(state: State, name: str, reason: str) -> Command:
     return add_reason_code(state.cluster, CancelWork(name, reason), ReasonCode.OUTDATED_INPUT)
 
 
-def _refill_queue(state: State, key: str, config: GameConfig, model: str, target: int) -> list[Command]:
-    selfplay = config.selfplay
-    group = state.index.group("selfplay", key)
+def _cancel_outdated_items(state: State, key: str, config: GameConfig, model: str) -> list[Command]:
     lost_items = _list_items_with_lost_inputs(state, key, model)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
     commands: list[Command] = [_cancel_outdated_item(state, name, reason) for name in lost_items]
     outdated_items = sorted(set(_list_items_of_earlier_models(state, key, model)) - set(lost_items))
-    role = "the champion" if selfplay.played_by == "champion" else "the model that plays"
+    role = "the champion" if config.selfplay.played_by == "champion" else "the model that plays"
     outdated_reason = f"the item's model is no longer {role}"
     commands += [_cancel_outdated_item(state, name, outdated_reason) for name in outdated_items]
-    cancelled_count = len(commands)
+    return commands
 
+
+def _refill_queue(
+    state: State, key: str, config: GameConfig, model: str, target: int, cancelled_count: int
+) -> Decision:
+    selfplay = config.selfplay
+    if not cancelled_count and (obstacle := find_queue_obstacle(state, key, "selfplay", selfplay.stage)):
+        return obstacle
+    group = state.index.group("selfplay", key)
     pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - cancelled_count
     # User-submitted items count only while they run, because a pending one may never be scheduled.
     queue_depth = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
     if group:
         queue_depth += group.pending_pipeline_items - cancelled_count
     missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
+    if missing_count <= 0:
+        return StageObstacle(Wait.TURN, "enough self-play items are queued or running")
 
     totals = state.totals.get(key)
     params = get_params_scheduled_at_game_count(selfplay.params_by_games, totals.champion_game_count if totals else 0)
@@ -207,6 +238,7 @@ def _refill_queue(state: State, key: str, config: GameConfig, model: str, target
         params["games"] = str(selfplay.games_per_job)
     inputs = (Input(name="model", digest=model),)
     stem = generated_ids.build_selfplay_stem(key)
+    commands: list[Command] = []
     for offset in range(1, missing_count + 1):
         # The sequence number increases with every item, so names are never reused.
         number = state.cluster.seq + offset

@@ -22,17 +22,28 @@ from itertools import zip_longest
 from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
+from executors.text.plurals import format_count
+from ringrift_cluster.controllers.obstacles import (
+    NO_FIRST_MODEL,
+    Decision,
+    StageObstacle,
+    Wait,
+    find_disabled_controller,
+    find_generation_limit,
+    get_commands,
+)
 from ringrift_cluster.controllers.training import imported_games
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.throughput import count_games_fitting_memory
 from ringrift_cluster.controllers.work_items import (
-    ItemSeries,
     build_stage_item,
     build_training_series,
+    build_wait_for_item,
     cancel_item_with_lost_input,
     choose_next_item_name,
     count_items_of_series,
     describe_failed_dependency,
+    find_queue_obstacle,
     get_next_generation,
     get_params_scheduled_at_game_count,
     has_lost_input,
@@ -41,7 +52,6 @@ from ringrift_cluster.controllers.work_items import (
     list_transitive_dependencies,
 )
 from statemachine import generated_ids
-from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
@@ -69,48 +79,62 @@ from statemachine.work.window_size import count_games_of_generation, count_windo
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
+_NO_REACHABLE_MODEL = StageObstacle(
+    Wait.PERSON,
+    "no reachable node has a model from which training can continue",
+    "start a node that has one, or choose another champion with `ringrift-node models promote`",
+)
 
 
 def queue_training(state: State) -> list[Command]:
     """Queue one training job at a time per config. In lockstep, training waits for the gating tests of candidates."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        totals = totals_with_shared_games(state, key)
-        if not config.enabled or totals is None:
+        if not config.enabled:
             continue
-        current_item = find_unfinished_training_item(state, key)
-        if current_item is not None:
+        if current_item := find_unfinished_training_item(state, key):
             commands += repair_unfinished_training(state, config, current_item)
-            continue
-        is_due = totals.untrained_game_count >= config.training.games_between or _may_repeat_training(state, key)
-        is_due = is_due or imported_games.is_starting_from_imports(state, key, totals)
-        if not is_due or has_trained_last_generation(state, key):
-            continue
-        if imported_games.waits_for_baseline_check(state, key, config):
-            continue
-        if not count_candidates_blocking_training(state, key, config):
-            commands += build_training_items(state, key, config, totals)
+        commands += get_commands(plan_training(state, key, config))
     return commands
 
 
-def count_candidates_blocking_training(state: State, key: str, config: GameConfig) -> int:
-    """Return the number of candidates whose gating matches training waits for."""
-    if config.training.is_independent:
-        return 0
-    candidate_count = len(list_untested_candidates(state, key))
-    return candidate_count if candidate_count >= config.training.max_candidates else 0
+def plan_training(state: State, key: str, config: GameConfig) -> Decision:
+    """Return the items of a config's next training job and of its other stages."""
+    if current_item := find_unfinished_training_item(state, key):
+        return build_wait_for_item(current_item)
+    if obstacle := find_generation_limit(state, key) or find_disabled_controller(state, "training"):
+        return obstacle
+    totals = totals_with_shared_games(state, key) or Totals(key)
+    if obstacle := _find_lack_of_games(state, key, config, totals) or _find_wait_for_gate(state, key, config):
+        # A fault outlasts a routine wait, so a person should learn of it now.
+        name = _choose_next_training_item_id(state, key)
+        return name if isinstance(name, StageObstacle) else obstacle
+    return build_training_items(state, key, config, totals)
 
 
-def find_training_with_unchanged_model(state: State, key: str) -> Work | None:
-    """Return a config's latest training item if it has completed without producing a new model."""
+def _find_lack_of_games(state: State, key: str, config: GameConfig, totals: Totals) -> StageObstacle | None:
+    missing_games = config.training.games_between - totals.untrained_game_count
+    if missing_games <= 0 or imported_games.is_starting_from_imports(state, key, totals):
+        return None
+    cause = f"waiting for {format_count(missing_games, 'more game')}"
     items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
-    return items[-1] if items and get_item_reason_code(items[-1]) is ReasonCode.UNCHANGED_MODEL else None
+    if items and get_item_reason_code(items[-1]) is ReasonCode.UNCHANGED_MODEL:
+        if have_settings_changed_since(state, items[-1]):
+            return None  # The same games may produce a new model now.
+        cause += f", or for a change of the config; in {items[-1].work}, {items[-1].reason}"
+    return StageObstacle(Wait.STAGE, cause, awaited_stage="selfplay")
 
 
-def _may_repeat_training(state: State, key: str) -> bool:
-    """Return whether the games that produced no new model may produce one with the settings that a user has changed."""
-    training = find_training_with_unchanged_model(state, key)
-    return training is not None and have_settings_changed_since(state, training)
+def _find_wait_for_gate(state: State, key: str, config: GameConfig) -> StageObstacle | None:
+    if imported_games.waits_for_baseline_check(state, key, config):
+        return StageObstacle(Wait.TURN, "the baseline check of the newest model starts first")
+    if config.training.is_independent:
+        return None
+    candidate_count = len(list_untested_candidates(state, key))
+    if candidate_count < config.training.max_candidates:
+        return None
+    cause = f"waiting for the gating decision on {format_count(candidate_count, 'candidate model')}"
+    return StageObstacle(Wait.STAGE, cause, awaited_stage="evaluation")
 
 
 def find_unfinished_training_item(state: State, key: str) -> Work | None:
@@ -143,17 +167,17 @@ def _build_missing_post_training_items(state: State, config: GameConfig, trainin
     return [item for item in later_items if item.work not in state.work]
 
 
-def build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
-    """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
+def build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> Decision:
+    """Build the items of a training job that is due, and of its other stages."""
     settings = config.training
     series = build_training_series(state, key)
-    name = _choose_next_training_item_id(state, series)
-    if name is None:
-        return []
+    name = _choose_next_training_item_id(state, key)
+    if isinstance(name, StageObstacle):
+        return name
     head = find_head(state, key)
-    # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
-    if head is None or find_reason_training_must_wait(state, key) is not None:
-        return []
+    if head is None:
+        # Games can exist before the first model, such as in a branch with a new architecture.
+        return _NO_REACHABLE_MODEL if key in state.index.champions else NO_FIRST_MODEL
     import_generation = imported_games.plan_import_generation(state, key, config, totals)
     if import_generation is not None:
         totals = import_generation.totals
@@ -193,11 +217,14 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     items.append(add_item_origin(state.cluster, training, origin))
     items += _build_items_after_training(state, config, training, origin)
 
+    for item in items:
+        if obstacle := find_queue_obstacle(state, key, item.work_type, config.stages[item.work_type]):
+            return obstacle
     if import_generation is not None:
         return [_attach_game_files(state, items[0], import_generation.files), *items[1:]]
     first_item = _attach_training_window(state, items[0], count_window_games(config, totals))
     if first_item is None:
-        return []
+        return StageObstacle(Wait.STAGE, "no reachable node has games to train on", awaited_stage="selfplay")
     return [first_item, *items[1:]]
 
 
@@ -267,11 +294,14 @@ def _attach_game_files(state: State, item: AddWork, files: list[Artifact]) -> Ad
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _choose_next_training_item_id(state: State, series: ItemSeries) -> str | None:
-    """Return the name of the next training item, or None if it must wait.
+def _choose_next_training_item_id(state: State, key: str) -> str | StageObstacle:
+    """Return the name of the next training item, unless the item must wait for its state or after a failure.
 
     The delay after a failure is skipped if one of the failed item's input files has been removed.
     """
+    if wait := find_reason_training_must_wait(state, key):
+        return StageObstacle(Wait.PERSON, wait.cause, wait.advice)
+    series = build_training_series(state, key)
     earlier_items, (name,) = list_numbered_items_and_next_names(state, series)
     if earlier_items and earlier_items[-1].status not in OPEN_WORK:
         for item in list_training_and_preprocessing_items(state, earlier_items[-1]):

@@ -28,11 +28,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     is_on_unreachable_node,
     rated_player_name,
 )
-from ringrift_cluster.controllers.work_items import (
-    cancel_item_with_lost_input,
-    has_lost_input,
-    is_available,
-)
+from ringrift_cluster.controllers.work_items import cancel_item_with_lost_input, has_lost_input, is_available
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from ringrift_cluster.scheduler.selfplay_failures import next_retry_ms
 from statemachine import queries
@@ -83,11 +79,11 @@ def advance_candidate_baseline_checks(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in state.configs().items():
         if config.enabled:
-            commands += _advance_baseline_checks_of_config(state, key, config)
+            commands += advance_baseline_checks_of_config(state, key, config)
     return commands
 
 
-def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfig) -> list[Command]:
+def advance_baseline_checks_of_config(state: State, key: str, config: GameConfig) -> list[Command]:
     candidates = queries.candidate_digests(state, key)
     if not candidates:
         return []

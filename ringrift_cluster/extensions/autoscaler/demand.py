@@ -11,20 +11,17 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
-from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
-from ringrift_cluster.scheduler.selfplay_limits import (
+from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_mean_games_per_job,
     compute_selfplay_job_limit,
     get_usable_job_count,
 )
-from statemachine import queries
-from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.evaluation.elo import describe_if_target_elo_reached
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
+from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling
-from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
@@ -195,9 +192,10 @@ class SelfplayDemand:
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
             jobs = compute_selfplay_job_limit(state, key, config, job_games)
-            reason = _explain_selfplay_pause(state, key, config, jobs)
-            if reason:
-                reasons.append(reason)
+            if isinstance(jobs, StageObstacle):
+                reasons.append(f"{key}: {jobs.cause}")
+            elif find_selfplay_failures(state, key) is not None:
+                reasons.append(f"self-play of {key} is failing")
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):
@@ -219,18 +217,3 @@ class SelfplayDemand:
                 if self.count_jobs_fitting_node(node, needs):
                     del self.jobs[needs]
                     self.limits.append(f"{name} can run self-play but has no job")
-
-
-def _explain_selfplay_pause(state: State, key: str, config: GameConfig, job_limit: float) -> str:
-    """Return the reason why a config cannot use more self-play, or an empty string."""
-    if not queries.champion_digest(state, key):
-        return f"{key} has no model yet"
-    if find_selfplay_failures(state, key) is not None:
-        return f"self-play of {key} is failing"
-    if describe_if_target_elo_reached(state, key):
-        return f"{key} has reached its target_elo"
-    if has_trained_last_generation(state, key):
-        return f"{key} has reached its generations limit"
-    if not job_limit:
-        return f"self-play of {key} is ahead of training (selfplay.ahead_games is {config.selfplay.ahead_games})"
-    return ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
 from statemachine.feature_levels import RETRY_AFTER_CHANGE, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion
@@ -39,6 +40,7 @@ def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, level, cha
         cluster.apply_steps(add_work("t-0", "training", depends_on=(failed_item,)))
     cluster.apply_steps(assign_work(failed_item, "a"), fail_job(failed_item))
     cluster.advance_time(1)
-    assert choose_next_item_name(cluster.state, ItemSeries("t")) is None
+    obstacle = choose_next_item_name(cluster.state, ItemSeries("t"))
+    assert (obstacle.wait, obstacle.work) == (Wait.RETRY, failed_item)
     cluster.apply_steps(change)
-    assert choose_next_item_name(cluster.state, ItemSeries("t")) == next_name
+    assert choose_next_item_name(cluster.state, ItemSeries("t")) == (next_name or obstacle)

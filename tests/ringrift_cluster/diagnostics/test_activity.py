@@ -4,25 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
-from ringrift_cluster.diagnostics.activity import Activity, describe_activity
-from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.diagnostics.activity import Activity
 from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import RetryWork
 from statemachine.schema.work import WorkStatus
 from tests.support.fleet import Fleet
+from tests.support.stage_states import describe_config
 
 CONFIG = "connect4_2p"
 
 
 def describe(fleet: Fleet) -> Activity:
-    state = fleet.state
-    config = state.config(CONFIG)
-    assert config is not None
-    return describe_activity(
-        state, CONFIG, config, lambda: build_pipeline_status(state, CONFIG, config, SchedulingExplainer(state))
-    )
+    return describe_config(fleet, CONFIG)
 
 
 def test_the_activity_follows_the_pipeline_to_a_promotion() -> None:

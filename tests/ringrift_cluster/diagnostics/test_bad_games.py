@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.models import PromoteModel
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
@@ -47,7 +47,7 @@ def stuck(stage: str, error: str) -> StateMachineCluster:
 
 
 def named(cluster: StateMachineCluster, stage: str) -> list[str]:
-    text = explain_idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], stage)
+    text = PipelineInspector(cluster.state).explain_idle_stage(CONFIG, stage).remedy
     return [name for name in FILES if digest_of(name)[:12] in text.partition("games remove")[2].partition("`")[0]]
 
 

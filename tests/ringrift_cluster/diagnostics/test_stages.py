@@ -7,16 +7,17 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.work_items import compute_retry_time_ms
-from ringrift_cluster.diagnostics.stages import collect_live_items, describe_retry, describe_stages
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.protocol.overview import StageOverview, StageProgress, StageState
+from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageProgress, StageState
 from statemachine.commands.configs import PauseConfig
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.types import Needs
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, GrowingFleet
-from tests.support.stage_states import fail_job, fail_training_permanently, report_steps, run_until_job
+from tests.support.stage_states import describe_config, fail_job, fail_training_permanently, report_steps, run_until_job
 from tests.support.state_machine import change_setting
 
 CONFIG = "connect4_2p"
@@ -29,8 +30,7 @@ def describe(fleet: Fleet, key: str = CONFIG) -> dict[str, StageOverview]:
     stages = describe_stages(
         state,
         key,
-        config,
-        collect_live_items(state),
+        PipelineInspector(state),
         lambda: build_pipeline_status(state, key, config, SchedulingExplainer(state)),
     )
     return {stage.stage: stage for stage in stages}
@@ -67,8 +67,8 @@ def test_a_stage_is_retrying_only_if_its_program_failed(
     fail_job(fleet, job, "no lr\nmore", error_class)
     found = describe(fleet)[stage]
     assert ((found.state, found.detail, found.job) == (StageState.RETRYING, "no lr", job.job)) is is_retrying
-    retry = describe_retry(fleet.state, CONFIG, fleet.state.configs()[CONFIG], collect_live_items(fleet.state))
-    assert (retry and retry.detail) == ("no lr" if is_retrying else None)
+    activity = describe_config(fleet, CONFIG)
+    assert ((activity.state, activity.detail) == (ConfigState.FAILING, "no lr")) is is_retrying
 
 
 def test_a_job_that_a_stopping_node_releases_is_no_failure() -> None:
@@ -112,7 +112,7 @@ def test_failed_training_is_a_problem_until_a_model_is_produced() -> None:
         fleet.send_heartbeats(5_000)
     replacement = run_until_job(fleet, f"training-{CONFIG}-")
     assert describe(fleet)["training"].state is StageState.FAILING
-    assert describe_retry(fleet.state, CONFIG, fleet.state.configs()[CONFIG], collect_live_items(fleet.state))
+    assert describe_config(fleet, CONFIG).state is ConfigState.FAILING
     fleet.finish_job(replacement)
     assert describe(fleet)["training"].state not in PROBLEMS
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics import node_survey
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -337,7 +337,7 @@ def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
     found = idle(cluster)
     assert [one.code for one in found.reasons] == ["no_work"]
     assert CONFIG in found.sentence
-    assert explain_idle_stage(cluster.state, CONFIG, cluster.state.config(CONFIG), "selfplay") in found.sentence
+    assert find_stage_obstacle(cluster.state, CONFIG, "selfplay").cause in found.sentence
 
 
 def test_an_idle_node_says_what_it_lacks() -> None:

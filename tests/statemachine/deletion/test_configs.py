@@ -356,7 +356,7 @@ def test_a_new_config_of_the_same_name_starts_from_nothing_with_new_item_ids(clu
             assert name not in used_ids
             used_ids.add(name)
             cluster.apply_steps(add_work(name, work_type))
-            assert choose_next_item_name(cluster.state, series) is None
+            assert choose_next_item_name(cluster.state, series).work == name
 
 
 def test_only_orphans_from_after_the_deletion_are_registered(cluster):

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.admission import config_changes
 from ringrift_cluster.client import Client, Conflict
-from ringrift_cluster.diagnostics.pipeline import build_low_gating_game_limit_warning
+from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import LimitKind, PauseConfigAtLimit
 from statemachine.feature_levels import CONFIG_CONTROLS

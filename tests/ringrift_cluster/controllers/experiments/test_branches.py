@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import get_evaluation_settings_change_time_ms
 from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
+from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine import queries
 from statemachine.accounting import spending
@@ -142,9 +143,10 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
     cluster.apply_steps(*(add_work(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
-    assert [choose_next_item_name(cluster.state, ItemSeries(key)) for key in keys] == [None, None]
+    assert [choose_next_item_name(cluster.state, ItemSeries(key)).wait for key in keys] == [Wait.WORK, Wait.RETRY]
     cluster.apply_steps(populations.restart())
-    assert [choose_next_item_name(cluster.state, ItemSeries(key)) for key in keys] == [f"{keys[0]}-1", None]
+    assert choose_next_item_name(cluster.state, ItemSeries(keys[0])) == f"{keys[0]}-1"
+    assert choose_next_item_name(cluster.state, ItemSeries(keys[1])).wait is Wait.RETRY
     cluster.apply_steps(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
     assert choose_next_item_name(cluster.state, ItemSeries(keys[1])) == f"{keys[1]}-1"
 
@@ -190,9 +192,7 @@ def test_a_branch_says_why_it_learns_nothing():
         )
     )
     assert all(name in explain_why_branch_is_stalled(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
-    assert explain_idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == explain_why_branch_is_stalled(
-        fleet.state, row
-    )
+    assert find_stage_obstacle(fleet.state, SLOW, "selfplay").cause == explain_why_branch_is_stalled(fleet.state, row)
     fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
     assert explain_why_branch_is_stalled(fleet.state, fleet.state.branches[SLOW]) == ""
 
@@ -200,7 +200,7 @@ def test_a_branch_says_why_it_learns_nothing():
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():
     cluster = populations.population()
     cluster.apply_steps(change_setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
-    said = explain_idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
+    said = find_stage_obstacle(cluster.state, populations.WEAK, "training").sentence
     assert f"config/{CONFIG}" in said
     assert populations.WEAK not in said
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
 from statemachine.commands.artifacts import AddHolder, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
@@ -39,7 +39,7 @@ def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str
 
     fleet.assert_training_waits()
     assert {*states, *(model.digest for model in models)} <= fleet.state.artifacts.keys()
-    explanation = explain_idle_stage(fleet.state, fleet.key, fleet.state.configs()[fleet.key], "training")
+    explanation = find_stage_obstacle(fleet.state, fleet.key, "training").sentence
     assert all("nas" in text and states[1][:12] in text for text in (fleet.state_alert(), explanation))
 
     fleet.apply(replace(STORAGE_NODE, incarnation=2))

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
+from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
@@ -112,14 +113,13 @@ def test_training_resumes_from_the_newest_available_model_of_its_line() -> None:
 
 def test_training_waits_for_an_imported_champion_instead_of_returning_to_the_replaced_line() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
     assert inputs(wanted(cluster))[1] == digest_of("later")
-    explanation_when_due = explain_idle_stage(cluster.state, CONFIG, config, "training")
+    assert find_stage_obstacle(cluster.state, CONFIG, "training").wait is Wait.LEADER
     cluster.advance_time(200_000, beating=("a",))
     assert queue_training(cluster.state) == []
-    assert explain_idle_stage(cluster.state, CONFIG, config, "training") != explanation_when_due
+    assert find_stage_obstacle(cluster.state, CONFIG, "training").wait is Wait.PERSON
     assert "unserved_champion" in {alarm.kind for alarm in find_state_alerts(cluster.state)}
     cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("later"), "its file is lost"))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -130,11 +130,8 @@ def test_where_games_come_before_the_first_model_training_waits_for_it() -> None
     cluster.apply_steps(add_work("g"), claim_work("c", "a", work_types=("selfplay",)))
     cluster.apply_steps(complete_job("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
-    config = cluster.state.configs()[CONFIG]
-    training, selfplay = (
-        explain_idle_stage(cluster.state, CONFIG, config, stage) for stage in ("training", "selfplay")
-    )
-    assert training == selfplay != "", "both stages wait for the first model"
+    for stage in ("training", "selfplay"):
+        assert find_stage_obstacle(cluster.state, CONFIG, stage).awaited_stage == "initial"
     cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -204,9 +201,7 @@ def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None
     cluster.apply_steps(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
-        assert LOST_INPUT_REASON in explain_idle_stage(
-            cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training"
-        )
+        assert find_stage_obstacle(cluster.state, CONFIG, "training").awaited_stage == "selfplay"
         cluster.advance_time(2 * RETRY_AFTER_MS, beating=("a",))
 
 

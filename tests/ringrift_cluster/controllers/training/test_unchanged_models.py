@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
-from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
@@ -50,7 +50,7 @@ def test_an_unchanged_model_is_reported_and_trained_again_after_a_change_of_the_
     fleet.policies = POLICIES
     fleet.run_until(fleet.list_exports)
     fleet.run_round()
-    assert "g0" in explain_idle_stage(fleet.state, fleet.key, stopped, "training")
+    assert "g0" in find_stage_obstacle(fleet.state, fleet.key, "training").cause
     assert not fleet.state.index.unique.get(f"training/{fleet.key}")
 
     fleet.apply(change_setting(f"config/{fleet.key}", replace(stopped, weight=11)))

@@ -5,10 +5,17 @@ from __future__ import annotations
 import math
 from statistics import mean
 
-from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
-from statemachine import generated_ids
+from ringrift_cluster.controllers.config_advice import describe_config_change
+from ringrift_cluster.controllers.obstacles import (
+    NO_FIRST_MODEL,
+    StageObstacle,
+    Wait,
+    find_disabled_controller,
+    find_generation_limit,
+)
+from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
+from statemachine import generated_ids, queries
 from statemachine.accounting.job_sizes import count_regular_job_games, estimate_selfplay_duration
-from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
@@ -38,26 +45,38 @@ def _estimate_games_of_next_jobs(state: State) -> dict[str, float]:
     return games
 
 
-def compute_selfplay_job_limit(state: State, key: str, config: GameConfig, games_per_job: float) -> float:
-    """Return the maximum number of unfinished self-play items before training must consume the games already played.
-
-    The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating or
-    has trained its last generation.
-    """
-    if has_trained_last_generation(state, key):
-        return 0
-    failing = find_selfplay_failures(state, key)
-    if failing is not None:
-        return int(state.now_ms >= failing.retry_at_ms)
-    if describe_if_target_elo_reached(state, key):
-        return 0
-    if not config.selfplay.ahead_games:
+def compute_selfplay_job_limit(
+    state: State, key: str, config: GameConfig, games_per_job: float
+) -> float | StageObstacle:
+    """Return the maximum number of unfinished self-play items, or the reason why a config may have none."""
+    if not queries.champion_digest(state, key):
+        return NO_FIRST_MODEL
+    if obstacle := find_generation_limit(state, key) or find_disabled_controller(state, "population"):
+        return obstacle
+    if not config.selfplay.stock:
+        remedy = describe_config_change(state, key, "selfplay.stock", "auto" if config.training.is_independent else "2")
+        return StageObstacle(Wait.PERSON, "selfplay.stock is set to 0", f"to play games, {remedy}")
+    if target_message := describe_if_target_elo_reached(state, key):
+        return StageObstacle(Wait.NOTHING, target_message)
+    if failing := find_selfplay_failures(state, key):
+        if state.now_ms >= failing.retry_at_ms:
+            return 1
+        remedy = f"to retry now, run `ringrift-node jobs retry {failing.work}`"
+        cause = failing.describe_throttling(state.now_ms)
+        return StageObstacle(Wait.RETRY, cause, remedy, failing.reason[:MAX_REASON], failing.work)
+    ahead_games = config.selfplay.ahead_games
+    if not ahead_games:
         return math.inf
     waiting_games = count_games_waiting_for_training(state, key, config)
     if not select_training_window(state, key, 1, only_available=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         waiting_games = 0
-    limit = max(math.ceil((config.selfplay.ahead_games - waiting_games) / games_per_job), 0)
+    if waiting_games >= ahead_games:
+        cause = f"self-play is paused until the next training job (new games: {waiting_games}, limit: {ahead_games})"
+        change = describe_config_change(state, key, "selfplay.ahead_games", "N")
+        remedy = "" if config.training.is_automatic("ahead_games") else f"to raise the limit, {change}"
+        return StageObstacle(Wait.STAGE, cause, remedy, awaited_stage="training")
+    limit = math.ceil((ahead_games - waiting_games) / games_per_job)
     return min(limit, get_usable_job_count(state, key, config) or limit)
 
 
