@@ -1,4 +1,4 @@
-"""Alerts for work items that have been pending for too long, including the reason for the delay."""
+"""Alerts for configs and work items that have waited for too long, including the reason for the delay."""
 
 from __future__ import annotations
 
@@ -6,12 +6,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.obstacles import Wait
+from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
+from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
-from statemachine.query_results import Alarm
+from statemachine.query_results import Alarm, Reason
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
@@ -22,10 +27,20 @@ STARVED_FACTOR = 10
 
 
 def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
-    """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
+    """Return alerts for stalled configs and work types, starved configs, and job templates that no node can run."""
+    if state.cluster.paused:
+        return ()
     reasons = SchedulingExplainer(state)
-    alerts = (*_find_stalled_work_alerts(state, reasons), *_find_starved_config_alerts(state, reasons))
-    return () if state.cluster.paused else (*alerts, *_find_missing_program_alerts(state))
+    overdue_items = _list_overdue_items(state, reasons)
+    return (
+        *_find_stalled_config_alerts(state, reasons, {item.work for item, _ in overdue_items[:MAX_EXPLAINED]}),
+        *(
+            _build_stalled_work_alert(state, item, count, reasons if position < MAX_EXPLAINED else None)
+            for position, (item, count) in enumerate(overdue_items)
+        ),
+        *_find_starved_config_alerts(state, reasons),
+        *_find_missing_program_alerts(state),
+    )
 
 
 NO_PROGRAM = AlertKind("no_program", "No node has, or can build, the program of a job template.")
@@ -54,8 +69,8 @@ def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
         yield NO_PROGRAM.build_alert(len(unrunnable), text, f": {reason}")
 
 
-def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
-    """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
+def _list_overdue_items(state: State, reasons: SchedulingExplainer) -> list[tuple[Work, int]]:
+    """Return the oldest overdue item and the pending count of each work type without a job, longest wait first."""
     active_by_type = state.index.count_live_jobs_by_type()
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
@@ -69,10 +84,7 @@ def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> lis
             if item.ready_at_ms < oldest.ready_at_ms:
                 oldest_by_type[work_type] = item
     overdue = sorted(oldest_by_type.values(), key=lambda item: (item.ready_at_ms, item.seq))
-    return [
-        _build_stalled_work_alert(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
-        for n, item in enumerate(overdue)
-    ]
+    return [(item, counts[item.spec.work_type]) for item in overdue]
 
 
 STARVED = AlertKind("starved", "A config's work has waited for a long time while other configs run work of that type.")
@@ -123,7 +135,32 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     )
 
 
-STALLED = AlertKind("stalled", "Items of a work type have waited for `timing.alarm_after_ms`, and none is running.")
+STALLED = AlertKind(
+    "stalled",
+    "For `timing.alarm_after_ms`, a config has made no progress although a suitable node is idle, or items of a work "
+    "type have waited and none is running.",
+)
+
+
+def _find_stalled_config_alerts(
+    state: State, reasons: SchedulingExplainer, reported_items: set[str]
+) -> Iterator[Alarm]:
+    """Yield an alert with the obstacle of each stalled config, unless the alert of its item says the same."""
+    for key, config in state.configs().items():
+        stall = find_stall(state, key, reasons) if config.enabled else None
+        if stall is None or stall[1].work in reported_items:
+            continue
+        waited_ms, obstacle = stall
+        cause = "; ".join(filter(None, (obstacle.cause, obstacle.remedy)))
+        if obstacle.wait is Wait.LEADER:
+            cause = "the leader has not queued its next step; check the leader's log"
+        details = summarize_error(obstacle.error)
+        if obstacle.wait in (Wait.WORK, Wait.NODE):
+            details = reasons.explain_item(state.work[obstacle.work]).sentence
+        text = f"{key} has made no progress for {waited_ms // 60_000} min: {cause}"
+        reason = Reason(obstacle.wait.name.lower(), 1, obstacle.cause)
+        alert = STALLED.build_alert(1, text, details and f"; {details}", waited_ms=waited_ms, reasons=(reason,))
+        yield replace(alert, config=key)
 
 
 def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:

@@ -83,7 +83,7 @@ def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     assert late(cluster) == ()
     cluster.apply_steps(complete_job("s"))
     assert find_late_work_alerts(cluster.state) == ()
-    assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
+    assert [alarm.work_type for alarm in late(cluster) if not alarm.config] == ["evaluation"]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,143 @@
+"""A config that makes no progress beside an idle node raises an alert, whatever the cause."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.protocol.overview import ConfigState
+from statemachine.commands.cluster import PauseCluster
+from statemachine.commands.configs import PauseConfig, ResumeConfig
+from statemachine.commands.jobs import ReportJob
+from statemachine.commands.peers import DrainPeer
+from statemachine.query_results import Alarm
+from statemachine.schema.jobs import Job
+from statemachine.settings import Controller
+from tests.support.fleet import Fleet
+from tests.support.stage_states import (
+    build_fleet_with_one_config,
+    describe_config,
+    fail_job,
+    report_steps,
+    run_until_job,
+)
+from tests.support.state_machine import change_setting
+
+CONFIG = "connect4_2p"
+STEP_MS = 10_000
+#: A log entry advances the cluster clock by at most this time.
+TICK_MS = 2_000
+
+
+@pytest.fixture(params=["lockstep", "independent"])
+def fleet(request: pytest.FixtureRequest) -> Fleet:
+    return build_fleet_with_one_config(CONFIG, request.param, slots=4)
+
+
+def find_alert(fleet: Fleet) -> Alarm | None:
+    return next((alert for alert in find_late_work_alerts(fleet.state) if alert.config == CONFIG), None)
+
+
+def run_for(fleet: Fleet, minutes: int, train: Callable[[Job], object] = lambda job: None) -> set[str]:
+    """Finish all jobs except training. Return the waits that the alert gave, with "" for a step without the alert."""
+    waits = set()
+    for _ in range(minutes * 60_000 // STEP_MS):
+        fleet.run_policies(step_ms=0)
+        alert = find_alert(fleet)
+        waits.add(alert.reasons[0].code if alert else "")
+        for job in fleet.list_live_jobs():
+            (train if job.work_type == "training" else fleet.finish_job)(job)
+        for _ in range(STEP_MS // TICK_MS):
+            fleet.send_heartbeats(TICK_MS)
+    return waits
+
+
+def start_training(fleet: Fleet) -> Job:
+    job = run_until_job(fleet, "training-")
+    fleet.apply(ReportJob(job.job, job.fence, "running"))
+    return job
+
+
+def stall_training(fleet: Fleet) -> None:
+    fleet.apply(change_setting("controller/training", Controller(enabled=False)))
+    assert run_for(fleet, 8) == {"", "person"}
+
+
+@pytest.mark.parametrize("controller", ["population", "training"])
+def test_a_disabled_controller_is_named_after_five_minutes(fleet: Fleet, controller: str) -> None:
+    name = f"controller/{controller}"
+    fleet.apply(change_setting(name, Controller(enabled=False)))
+    assert run_for(fleet, 5) == {""}
+    run_for(fleet, 3)
+    assert name in find_alert(fleet).headline
+    assert name in describe_config(fleet, CONFIG).detail
+    fleet.apply(change_setting(name, Controller()))
+    run_until_job(fleet, "training-")
+    assert find_alert(fleet) is None
+
+
+def test_a_controller_that_never_proposes_its_commands_is_noticed(fleet: Fleet) -> None:
+    fleet.policies = [policy for policy in fleet.policies if policy is not queue_training]
+    assert run_for(fleet, 8) == {"", "leader"}
+
+
+def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:
+    job = start_training(fleet)
+    run_for(fleet, 3)
+    fleet.names.remove(job.peer)
+    assert run_for(fleet, 4) == {""}
+    assert run_for(fleet, 3) == {"", "node"}
+    assert job.peer in find_alert(fleet).headline
+    assert describe_config(fleet, CONFIG).state is ConfigState.WAITING
+
+
+def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
+    start_training(fleet)
+    assert run_for(fleet, 9, lambda job: report_steps(fleet, job, fleet.state.now_ms, 10**9)) == {""}
+    assert run_for(fleet, 6) == {"", "work"}
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_long_job_without_reports_is_progress_even_if_it_must_be_retried(fleet: Fleet, has_failed: bool) -> None:
+    job = start_training(fleet)
+    assert run_for(fleet, 9) == {""}
+    if has_failed:
+        fail_job(fleet, job, "no lr")
+    else:
+        fleet.finish_job(job)
+    assert find_alert(fleet) is None
+    assert run_for(fleet, 1) == {""}
+
+
+def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_webhook() -> None:
+    # With independent stages, each new item lets self-play continue, which is progress.
+    fleet = build_fleet_with_one_config(CONFIG, "lockstep", slots=4)
+
+    def crash(job: Job) -> None:
+        fail_job(fleet, job, "secret")
+
+    run_for(fleet, 8, crash)
+    alert = find_alert(fleet)
+    assert ("secret" in alert.headline, "secret" in alert.sentence) == (False, True)
+    assert run_for(fleet, 8, crash) == {"retry", "work"}
+
+
+def test_there_is_no_alert_without_an_idle_node(fleet: Fleet) -> None:
+    stall_training(fleet)
+    fleet.apply(*(DrainPeer(name, True) for name in fleet.names))
+    assert find_alert(fleet) is None
+
+
+@pytest.mark.parametrize(
+    ("pause", "resume"), [(PauseConfig(CONFIG), ResumeConfig(CONFIG)), (PauseCluster(True), PauseCluster(False))]
+)
+def test_the_time_of_a_pause_does_not_count(fleet: Fleet, pause, resume) -> None:
+    stall_training(fleet)
+    fleet.apply(pause)
+    assert run_for(fleet, 1) == {""}
+    fleet.apply(resume)
+    assert run_for(fleet, 4) == {""}
+    assert run_for(fleet, 2) == {"", "person"}
