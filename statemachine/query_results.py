@@ -30,7 +30,7 @@ class Alarm(Struct, frozen=True):
     work_type: str
     #: The number of affected work items, champions, stages, nodes, candidates, configs, machines or machine types.
     count: int
-    #: How long the longest-waiting item has been ready to run.
+    #: How long the longest-waiting item has been ready to run, or a stalled config has made no progress.
     waited_ms: int
     #: The full message: the headline, followed by details and advice.
     sentence: str
@@ -38,7 +38,7 @@ class Alarm(Struct, frozen=True):
     reasons: tuple[Reason, ...] = ()
     #: A summary that contains no output from a job's program.
     headline: str = ""
-    #: For an alert about failed work, the config of that work.
+    #: For an alert about failed work or a stalled config, that config.
     config: str = ""
     #: For an alert about failed work that can be dismissed, the work item that failed last.
     work: str = ""

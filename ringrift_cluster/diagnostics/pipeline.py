@@ -33,7 +33,11 @@ _ANNOUNCED = StageObstacle(Wait.LEADER, "the leader will queue the next step sho
 
 def find_stage_obstacle(state: State, key: str, stage: str) -> StageObstacle:
     """Return the reason why a stage gets no new work item."""
-    decision = _ask_controller(state, key, stage)
+    try:
+        decision = _ask_controller(state, key, stage)
+    except Exception as error:  # noqa: BLE001 - the views must report a crashing controller, not crash with it
+        remedy = "report the traceback in the leader's log as a bug"
+        return StageObstacle(Wait.RETRY, f"the controller of {stage} crashes", remedy, repr(error))
     if not isinstance(decision, StageObstacle):
         return _ANNOUNCED
     item = state.work.get(decision.work)

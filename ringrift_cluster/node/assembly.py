@@ -47,12 +47,7 @@ from ringrift_cluster.node.parts import (
     VoterTunnel,
 )
 from ringrift_cluster.node.problem_reports import NodeProblemReporter
-from ringrift_cluster.node.role import (
-    LearnerReplica,
-    NodeRole,
-    get_own_raft_address,
-    voter_urls,
-)
+from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_own_raft_address, voter_urls
 from ringrift_cluster.protocol.status import LoopStatus
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.voter_replica import RaftReplica
@@ -280,7 +275,9 @@ class NodeAssembly:
         }
 
     def _collect_failing_tasks(self) -> Mapping[str, str]:
-        reports = [report for part in self.components for report in part.reports.values() if report.enabled]
+        reports = [report for part in self.components for report in part.reports.values()]
+        # The promotion controller keeps testing candidates while it is disabled.
+        reports = [report for report in reports if report.enabled or report.name == "promotion"]
         return {report.name: report.persistent_error for report in reports if report.persistent_error}
 
     def _collect_metrics(self) -> Mapping[str, float]:

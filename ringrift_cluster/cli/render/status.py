@@ -56,6 +56,7 @@ def format_cluster_status(
     elif not overview.configs:
         yield "No config exists yet. To train a first game, run `ringrift-node train othello`."
     yield from _format_bottlenecks(overview.configs)
+    yield from _format_required_actions(overview.configs)
     yield from _format_quarantined_nodes(overview)
     if overview.lost_files:
         # This is no alert, because nothing brings the files back. A loss that blocks training has its own alert.
@@ -96,6 +97,8 @@ def _rate_health(value: Status) -> str:
         return style_text("halted", Style.BAD)
     if value.leader_id is None:
         return style_text("no leader", Style.BAD)
+    if any(alert.kind == "stalled" for alert in value.alarms):
+        return style_text("stalled", Style.WARNING)
     if any(alert.kind in DEGRADING_KINDS for alert in value.alarms):
         return style_text("degraded", Style.WARNING)
     return style_text("paused", Style.WARNING) if value.paused else style_text("healthy", Style.GOOD)
@@ -144,6 +147,8 @@ def _describe_gpu_utilization(gpus: Sequence[GpuView]) -> str:
 def _format_bottlenecks(rows: Sequence[ConfigOverview]) -> Iterator[str]:
     """Yield what limits each config. A limit does not fail `--check`, because every config has one."""
     limits = [(row.config, row.bottleneck) for row in rows if row.bottleneck is not None]
+    actions = {row.config: row.required_action for row in rows}
+    limits = [(config, limit) for config, limit in limits if not limit.advice or limit.advice not in actions[config]]
     limits.sort(key=lambda entry: entry[1].kind is BottleneckKind.SELFPLAY)
     if limits:
         yield ""
@@ -153,6 +158,13 @@ def _format_bottlenecks(rows: Sequence[ConfigOverview]) -> Iterator[str]:
             yield f"  Machine time: {format_machine_time(limit.machine_time)}"
     if len(limits) > MAX_LISTED_BOTTLENECKS:
         yield "For the bottleneck of another config, run `ringrift-node configs show CONFIG`."
+
+
+def _format_required_actions(rows: Sequence[ConfigOverview]) -> Iterator[str]:
+    for row in rows:
+        if row.required_action:
+            yield ""
+            yield f"{row.config} needs your action: {row.required_action}."
 
 
 def _format_quarantined_nodes(overview: Overview) -> Iterator[str]:

@@ -60,6 +60,12 @@ groups:
           summary: A node is repeatedly restarting job processes that fail. Run `ringrift-node jobs --ended` to see the errors.
 
       # Training
+      - alert: RingriftConfigStalled
+        expr: max(ringrift_configs_stalled and on (job, instance) ringrift:current) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: A config makes no progress although a suitable node is idle. Run `ringrift-node status` to see the obstacle.
       - alert: RingriftWorseThanGuessing
         expr: >
           max by (config) (ringrift_training_loss{loss="validation_value"} and on (job, instance) ringrift:current)

@@ -34,6 +34,18 @@ tests:
           - {labels: '{alertname="RingriftNoLeader"}', value: 1}
           - {labels: '{alertname="RingriftNotScraped"}', value: 1}
 
+  - name: a config makes no progress
+    interval: 1m
+    input_series:
+      - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x10}
+      - {series: 'ringrift_replica_ready{job="ringrift", instance="a"}', values: 1x10}
+      - {series: 'ringrift_raft_leader_contact_age_seconds{job="ringrift", instance="a"}', values: 0x10}
+      - {series: 'ringrift_configs_stalled{job="ringrift", instance="a"}', values: '0x4 1x5'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="RingriftConfigStalled"}', value: 1}]
+
   - name: voters are running but there is no leader
     interval: 1m
     input_series:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts import availability, current
@@ -18,19 +19,31 @@ from statemachine.replica import ReplicaStatus
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
+log = logging.getLogger("ringrift.alerts")
+
+T = TypeVar("T")
 AlertSource = Callable[[State], Iterable[Alarm]]
 
 
 def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource] = ()) -> tuple[Alarm, ...]:
     """Return the alerts that depend only on the cluster state, and may be cached."""
     return (
-        *find_late_work_alerts(state),
+        *_run_scheduler_query(find_late_work_alerts, state, ()),
         *find_failed_start_alerts(state),
         *current.find_state_alerts(state),
         *(alert for source in extension_sources for alert in source(state)),
         *find_idle_gpu_alerts(state),
         *find_missing_node_alerts(state),
     )
+
+
+def _run_scheduler_query(query: Callable[[State], T], state: State, default: T) -> T:
+    """Run a query that plans a scheduling pass. A crashing scheduler must not hide its own alert, `task_failing`."""
+    try:
+        return query(state)
+    except Exception:
+        log.exception("event=task_failed task=alerts")
+        return default
 
 
 def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: Mapping[str, str]) -> Iterator[Alarm]:
@@ -76,5 +89,5 @@ class AlertSummaryCache:
         return self._cache.get(state, "", lambda: self._build_summary(state))
 
     def _build_summary(self, state: State) -> AlertSummary:
-        stalled = SchedulingExplainer(state).explain_stalled_queue()
+        stalled = _run_scheduler_query(lambda state: SchedulingExplainer(state).explain_stalled_queue(), state, None)
         return AlertSummary(stalled, collect_active_alerts(state, self._extension_sources))

@@ -18,6 +18,7 @@ import httpx
 from executors.backoff import Backoff
 from ringrift_cluster.monitoring.alerts.availability import CLUSTER_PAUSED, NODE_UNREACHABLE, build_no_leader_alert
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
+from ringrift_cluster.monitoring.alerts.late_work import STALLED
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
@@ -45,7 +46,7 @@ class TrackedAlert:
 
 def format_alert_name(alert: Alarm) -> str:
     """Return the name under which an alert is sent. All alerts about failed work items share one name."""
-    subject = alert.node or alert.work_type
+    subject = alert.node or alert.work_type or (alert.config if alert.kind == STALLED.name else "")
     return f"{alert.kind}/{subject}" if subject and alert.kind != DEAD_LETTERS.name else alert.kind
 
 

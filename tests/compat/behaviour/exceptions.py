@@ -24,6 +24,20 @@ class PolicyException:
 
 
 EXCEPTIONS = (
+    *(
+        PolicyException(
+            reason="Wrong results are corrected. Manual promotions no longer stop the first champion and the gate.",
+            version=version,
+            scripts=scripts,
+            command="",
+            subject=rf"gauntlets/gauntlet-\S+-t\d+ exists|models/<model {model_numbers}> status",
+        )
+        for version, scripts, model_numbers in (
+            ("0.5.0", ("programs-0.5",), r"\d"),
+            ("0.5.0", ("models",), "1"),
+            ("0.6.0", ("models",), "1"),
+        )
+    ),
     PolicyException(
         reason="Defaults for new configs can improve. 0.6.0 changed the recipe of OpenSpiel configs.",
         version="0.5.0",

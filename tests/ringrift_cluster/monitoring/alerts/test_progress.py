@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 
+from ringrift_cluster.controllers.training import train
 from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
+from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
 from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
@@ -41,7 +46,7 @@ def find_alert(fleet: Fleet) -> Alarm | None:
     return next((alert for alert in find_late_work_alerts(fleet.state) if alert.config == CONFIG), None)
 
 
-def run_for(fleet: Fleet, minutes: int, train: Callable[[Job], object] = lambda job: None) -> set[str]:
+def run_for(fleet: Fleet, minutes: int, handle_training: Callable[[Job], object] = lambda job: None) -> set[str]:
     """Finish all jobs except training. Return the waits that the alert gave, with "" for a step without the alert."""
     waits = set()
     for _ in range(minutes * 60_000 // STEP_MS):
@@ -49,7 +54,7 @@ def run_for(fleet: Fleet, minutes: int, train: Callable[[Job], object] = lambda 
         alert = find_alert(fleet)
         waits.add(alert.reasons[0].code if alert else "")
         for job in fleet.list_live_jobs():
-            (train if job.work_type == "training" else fleet.finish_job)(job)
+            (handle_training if job.work_type == "training" else fleet.finish_job)(job)
         for _ in range(STEP_MS // TICK_MS):
             fleet.send_heartbeats(TICK_MS)
     return waits
@@ -82,6 +87,18 @@ def test_a_disabled_controller_is_named_after_five_minutes(fleet: Fleet, control
 def test_a_controller_that_never_proposes_its_commands_is_noticed(fleet: Fleet) -> None:
     fleet.policies = [policy for policy in fleet.policies if policy is not queue_training]
     assert run_for(fleet, 8) == {"", "leader"}
+
+
+def test_the_views_outlast_a_crashing_controller(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    stall_training(fleet)
+    monkeypatch.setattr(train, "find_generation_limit", Mock(side_effect=KeyError("defect")))
+    assert "defect" in find_alert(fleet).sentence
+    assert "defect" in describe_config(fleet, CONFIG).detail
+    assert format_alert_name(find_alert(fleet)) == f"stalled/{CONFIG}"
+
+    monkeypatch.setattr(node_survey, "plan_scheduling_pass", Mock(side_effect=KeyError("defect")))
+    other_alert = Alarm.of("other", 1, "")
+    assert other_alert in AlertSummaryCache([lambda state: [other_alert]]).get_summary(fleet.state).alerts
 
 
 def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:
