@@ -86,8 +86,10 @@ def _describe_running_work(state: State, key: str, stages: Mapping[str, StageOve
 
 def _describe_wait(state: State, key: str, pipelines: PipelineInspector, get_pipeline: PipelineSource) -> Activity:
     _, obstacle = pipelines.find_origin_of_wait(key)
-    # A config that needs no more models can still have queued matches.
-    stage = state.work[obstacle.work].spec.work_type if obstacle.wait is Wait.WORK else "evaluation"
+    stage = state.work[obstacle.work].spec.work_type if obstacle.wait is Wait.WORK else ""
+    # Queued matches usually start before self-play, and can remain when a config needs no more models.
+    if stage in ("", "selfplay") and state.index.count_open_items("evaluation", key, WorkStatus.PENDING):
+        stage = "evaluation"
     if not obstacle.is_fault and state.index.count_open_items(stage, key, WorkStatus.PENDING):
         reason = next((view.state for view in get_pipeline().stages if view.stage == stage), "")
         return Activity(ConfigState.WAITING, f"{STAGE_LABELS.get(stage, stage)} is queued", reason)
