@@ -6,9 +6,9 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable
-from itertools import islice
 
 from ringrift_cluster.controllers.manager import STALE_STATE_CODES
+from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry, encode_entry
@@ -42,6 +42,12 @@ class SimulatedCluster(Fleet):
         self._follower: StateMachine | None = None
         #: Called with each accepted command, whoever proposed it.
         self.observers: list[Callable[[Command], None]] = []
+        #: Called with the name and the commands of each controller that has run, before the commands are proposed.
+        self.decision_observers: list[Callable[[str, list[Command]], None]] = []
+        #: Called with the results of those commands, unless a failover has interrupted them.
+        self.result_observers: list[Callable[[str, list[tuple[Command, Result]]], None]] = []
+        #: The controllers that are enabled, but never reach a decision.
+        self.crashing_controllers: set[str] = set()
         #: The number of accepted commands, by class name.
         self.accepted: Counter[str] = Counter()
         #: The number of proposals after which the leader fails, or None if no failure is planned.
@@ -89,24 +95,31 @@ class SimulatedCluster(Fleet):
         """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
         self._passes += 1
         for name, (policy, interval_s) in ALL_POLICIES.items():
-            if not self.state.controller(name).enabled:
+            if find_disabled_controller(self.state, name) or name in self.crashing_controllers:
                 continue
             if self._passes % math.ceil(interval_s * 1_000 / STEP_MS):
                 continue
-            commands = iter(policy(self.state))
-            while proposal := list(islice(commands, PROPOSAL_COMMANDS)):
-                self._propose_for_controller(name, proposal)
+            commands = policy(self.state)
+            for observe_decision in self.decision_observers:
+                observe_decision(name, list(map(unwrap_command, commands)))
+            results = []
+            for start in range(0, len(commands), PROPOSAL_COMMANDS):
+                results += self._propose_for_controller(name, commands[start : start + PROPOSAL_COMMANDS])
                 if self.count_leader_proposal():
                     return
+            for observe_results in self.result_observers:
+                observe_results(name, results)
 
-    def _propose_for_controller(self, controller: str, commands: list[Command]) -> None:
+    def _propose_for_controller(self, controller: str, commands: list[Command]) -> list[tuple[Command, Result]]:
         for command in commands:
             if problem := explain_invalid_command(encode_command(command)):
                 self._findings.report(Rule.CONSISTENCY, f"the controller {controller} cannot propose: {problem}")
-                return
-        for command, result in zip(commands, self.apply(*commands), strict=True):
+                return []
+        results = list(zip(map(unwrap_command, commands), self.apply(*commands), strict=True))
+        for command, result in results:
             if isinstance(result, Rejected) and result.code not in STALE_STATE_CODES:
                 self._findings.report(Rule.CONSISTENCY, f"{command} of the controller {controller}: {result}")
+        return results
 
     def count_leader_proposal(self) -> bool:
         """Count a proposal of the leader. Return True if the leader has failed after it."""

@@ -26,6 +26,12 @@ class Rule(StrEnum):
     REPLICAS = "replicas"
     #: Every config produces a model, or an alert that names the cause, in time.
     PROGRESS = "progress"
+    #: A stage that is announced is queued, and a stage with an obstacle is not.
+    ANNOUNCEMENTS = "announcements"
+    #: A config that stands still beside an idle machine raises an alert, and a config that advances does not.
+    STALLS = "stalls"
+    #: While promotions are manual, no controller replaces a champion or drops the newest candidate that has passed.
+    PROMOTIONS = "promotions"
     #: A failed stage raises an alert, which ends with its success or a dismissal.
     ALERTS = "alerts"
     #: Spending is bounded and reported.

@@ -15,6 +15,8 @@ from ringrift_cluster.cli.commands import orphan_survey
 from ringrift_cluster.controllers import work_items
 from ringrift_cluster.controllers.evaluation import match_plans
 from ringrift_cluster.controllers.manager import Policy
+from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL
+from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from statemachine.artifacts import replication, training_needs
 from statemachine.artifacts.durability import Durability
 from statemachine.champions.periods import record_champion
@@ -38,6 +40,7 @@ from tests.simulation.cluster.directed import (
     nodes,
     pacing,
     restores,
+    stops,
     training,
     transfers,
 )
@@ -400,6 +403,53 @@ REVERTS = {
     ),
     "collapsed-games-are-trained-on": Revert(
         Rule.PACING, pacing.collapse_training, {"statemachine.work.window.is_from_collapsed_model": lambda *_: False}
+    ),
+    "announcement-ignores-obstacle": Revert(
+        Rule.ANNOUNCEMENTS,
+        stops.train_beside_idle_node,
+        {"ringrift_cluster.diagnostics.pipeline.plan_training": lambda *_: []},
+    ),
+    "announced-match-is-not-queued": Revert(
+        Rule.ANNOUNCEMENTS,
+        stops.train_beside_idle_node,
+        {"ringrift_cluster.diagnostics.pipeline.plan_gating": lambda *_: []},
+    ),
+    "announced-item-has-taken-id": Revert(
+        Rule.ANNOUNCEMENTS,
+        stops.promote_manually,
+        {f"{_CONTROLLERS}.training.train._choose_next_training_item_id": lambda state, key: f"train-{key}"},
+    ),
+    "status-invents-obstacle": Revert(
+        Rule.ANNOUNCEMENTS,
+        stops.train_beside_idle_node,
+        {"ringrift_cluster.diagnostics.pipeline.plan_training": lambda *_: NO_FIRST_MODEL},
+    ),
+    "config-stops-silently": Revert(
+        Rule.STALLS,
+        stops.disable_selfplay_controller,
+        {"ringrift_cluster.monitoring.alerts.late_work.find_stall": lambda *_: None},
+    ),
+    "long-job-counts-as-stall": Revert(
+        Rule.STALLS,
+        stops.train_beside_idle_node,
+        {"ringrift_cluster.monitoring.alerts.progress._find_job_progress_ms": lambda state, job: job.granted_at_ms},
+    ),
+    "gate-ignores-manual-promotions": Revert(
+        Rule.PROMOTIONS,
+        stops.promote_manually,
+        {f"{_CONTROLLERS}.training.promotion.are_promotions_manual": lambda state: False},
+    ),
+    "passed-candidate-is-skipped": Revert(
+        Rule.PROMOTIONS,
+        stops.promote_manually,
+        {
+            f"{_CONTROLLERS}.training.promotion.list_overtaken_candidates": (
+                lambda state, key, *_: list_withheld_candidates(state, key)
+            )
+        },
+    ),
+    "manual-promotions-stop-training": Revert(
+        Rule.PROGRESS, stops.promote_manually, {f"{_CONTROLLERS}.obstacles.MANUAL_PROMOTIONS": NEVER}
     ),
     "promotion-deletes-games": Revert(
         Rule.FILES,

@@ -17,6 +17,7 @@ from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.pauses import PausingUser
 from tests.simulation.cluster.programs import ELO_GAINS_WITH_COLLAPSES
+from tests.simulation.cluster.promotions import PromotingUser
 from tests.simulation.cluster.scenario import CONFIGS, Scenario, make_stages_independent
 from tests.simulation.cluster.simulation import Simulation, adapt_product
 from tests.simulation.cluster.submitter import Submitter
@@ -49,6 +50,7 @@ class RandomRun(Simulation):
         super().__init__(world, Provider(world, seed), loop)
         self._trial_user = TrialUser(world)
         self._pausing_user = PausingUser(world)
+        self._promoting_user = PromotingUser(world)
         self._growth_user = GrowthUser(
             world, is_active=has_growing_config(seed), has_independent_stages=self.scenario.has_independent_stages
         )
@@ -86,6 +88,7 @@ class RandomRun(Simulation):
             self._users.act_at_random()
             self._submitter.act_at_random()
             self._pausing_user.act_at_random()
+            self._promoting_user.act_at_random()
             self._trial_user.act_at_random()
             self._growth_user.act_at_random()
             # Tests are short, so a code update would otherwise rarely fall within one.
@@ -104,7 +107,7 @@ class RandomRun(Simulation):
             self.step()
 
     def recover(self) -> None:
-        """Stop the faults. Only the bad node stays, and it must not keep any config from training."""
+        """Stop the faults. The bad node and manual promotions stay, and must not keep any config from training."""
         self.agents.failure_chance = self.provider.failure_chance = 0
         self._users.end_surplus_branches()
         self._users.is_active = False

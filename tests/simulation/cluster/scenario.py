@@ -37,7 +37,7 @@ GPU_ENVIRONMENTS = (GpuEnvironment(), GpuEnvironment(desktop_bytes=1_400 << 20),
 #: The first feature level with gangs and training states. The upgrade from it converts tokens and champion histories.
 OLDEST_LEVEL = 4
 #: The feature levels at which a run starts, with equal chances.
-FIRST_LEVELS = (OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL - 1, SUPPORTED_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL)
+FIRST_LEVELS = (*range(OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL)
 RETENTION = st.Retention(
     work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
 )

@@ -19,6 +19,7 @@ from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.alerts import AlertsOracle
+from tests.simulation.cluster.oracle.announcements import AnnouncementOracle
 from tests.simulation.cluster.oracle.champions import ChampionOracle
 from tests.simulation.cluster.oracle.checkpoints import CheckpointOracle
 from tests.simulation.cluster.oracle.command_runs import CommandOracle
@@ -33,9 +34,11 @@ from tests.simulation.cluster.oracle.pacing import PacingOracle
 from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
+from tests.simulation.cluster.oracle.promotions import PromotionOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
+from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
 from tests.simulation.cluster.oracle.verdicts import VerdictOracle
@@ -89,6 +92,9 @@ class Simulation:
         self._growth = GrowthOracle(world, programs)
         self._pacing = PacingOracle(world, training)
         self._alerts = AlertsOracle(world)
+        self._announcements = AnnouncementOracle(world)
+        self._stalls = StallOracle(world)
+        self._promotions = PromotionOracle(world)
         self._transfers = TransferOracle(world, storage.network, self.agents.inputs)
         self._copies = CopiesOracle(world, storage.disks)
         self.administrator = Administrator(world, storage, programs, self._spending)
@@ -113,6 +119,7 @@ class Simulation:
             self._spending.observe_restore,
             self._pauses.observe_restore,
             self._pacing.observe_restore,
+            self._stalls.observe_restore,
             self._transfers.observe_restore,
             self.pilots.restart_deadlines,
         ]
@@ -197,6 +204,7 @@ class Simulation:
         self._deletions.check_step()
         self._growth.check_step()
         self.pilots.check_step()
+        self._stalls.observe_step()
         if world.is_due_every(minutes=5):
             self._champions.check_periods()
             self._requirements.check_pending_items()
@@ -206,6 +214,9 @@ class Simulation:
             check_indexes(world.state)
 
     def _handle_alerts(self, alerts: tuple[Alarm, ...]) -> None:
+        self._stalls.check_alerts(alerts)
+        # Every stop raises this alert, so it would excuse even a deadlock of the controllers.
+        alerts = tuple(alert for alert in alerts if not is_config_stall(alert))
         for alert in alerts:
             if alert.kind not in self._alert_kinds:
                 self.world.record_event(f"alert {alert.kind}", alert.sentence)

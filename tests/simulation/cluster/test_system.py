@@ -38,6 +38,7 @@ COVERAGE = {
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
+    *("stalled config", "withheld promotion", "manual promotion"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
 }
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.settings import Controller
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config
@@ -34,9 +33,9 @@ def collapse_training(run: DirectedRun) -> None:
     # The window reaches back to the games of the weak model.
     _add_independent_config(run, games_between=600, window_games=20_000)
     # The gate stays closed until a weak model has played games.
-    run.send(change_setting("controller/promotion", Controller(enabled=False)))
+    run.world.cluster.crashing_controllers.add("promotion")
     champion = run.state.index.champions[SOLO_CONFIG]
     run.wait_until(lambda: any(row.kind == "games" and row.parent != champion for row in run.state.artifacts.values()))
-    run.send(change_setting("controller/promotion", Controller()))
+    run.world.cluster.crashing_controllers.clear()
     run.wait_until(lambda: run.state.training_lines[SOLO_CONFIG].collapse)
     run.run_for(minutes=90)

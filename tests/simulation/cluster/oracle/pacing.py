@@ -25,6 +25,18 @@ from tests.simulation.cluster.world import World
 MAX_IDLE_MS = 20 * MINUTE_MS
 
 
+def is_node_idle(world: World, name: str) -> bool:
+    """Return whether a healthy node with a free GPU has no job."""
+    state, machine = world.state, world.machines.get(name)
+    peer = state.peers[name]
+    if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
+        return False
+    if machine.disk.is_low:
+        return False
+    is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
+    return is_available and len(peer.facts.gpus) > len(peer.gpu_drains) and not state.index.live_jobs_of(name)
+
+
 class PacingOracle:
     def __init__(self, world: World, training: TrainingOracle) -> None:
         self._world = world
@@ -81,24 +93,13 @@ class PacingOracle:
 
     def check_idle_nodes(self, alerts: Sequence[Alarm]) -> None:
         world, state = self._world, self._world.state
-        idle_nodes = [name for name in state.peers if self._is_idle(name)]
+        idle_nodes = [name for name in state.peers if is_node_idle(world, name)]
         keys = [key for key, config in state.configs().items() if self._waits_for_games(key, config, alerts)]
         pairs = ((key, node) for key in keys for node in idle_nodes)
         self._idle_since_ms = {pair: self._idle_since_ms.get(pair, world.now_ms) for pair in pairs}
         for (key, node), since_ms in self._idle_since_ms.items():
             if world.now_ms - max(since_ms, world.machines[node].worked_at_ms or 0) > MAX_IDLE_MS:
                 self._report(f"{node} is idle, although the trainer of {key} waits for games")
-
-    def _is_idle(self, name: str) -> bool:
-        """Return whether a healthy node with a free GPU has no job."""
-        state, machine = self._world.state, self._world.machines.get(name)
-        peer = state.peers[name]
-        if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
-            return False
-        if machine.disk.is_low:
-            return False
-        is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
-        return is_available and len(peer.facts.gpus) > len(peer.gpu_drains) and not state.index.live_jobs_of(name)
 
     def _waits_for_games(self, key: str, config: GameConfig, alerts: Sequence[Alarm]) -> bool:
         """Return whether a config has queued nothing that could use a node, although no fixed size holds it back."""
