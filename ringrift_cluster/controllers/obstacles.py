@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from ringrift_cluster.compat.cli_names import setting_display_name
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
 from statemachine.feature_levels import MANUAL_PROMOTIONS
@@ -73,7 +74,8 @@ def find_pause(state: State, key: str) -> StageObstacle | None:
     if config.enabled:
         return None
     if config.evaluation_only:
-        return StageObstacle(Wait.NOTHING, "waiting for a test", "start one with `ringrift-node tests start`")
+        remedy = f"start one with `ringrift-node tests start {key} PLAYER OPPONENT`"
+        return StageObstacle(Wait.NOTHING, "waiting for a test", remedy)
     parent = state.index.root_config(key)
     if key in state.paused_configs:
         return StageObstacle(Wait.NOTHING, f"{parent} is paused", f"run `ringrift-node resume {parent}`")
@@ -102,8 +104,9 @@ def are_promotions_manual(state: State) -> bool:
 def find_disabled_controller(state: State, name: str) -> StageObstacle | None:
     if state.controller(name).enabled or (name == "promotion" and are_promotions_manual(state)):
         return None
-    remedy = f"run `ringrift-node settings change controller/{name} enabled=true`"
-    return StageObstacle(Wait.PERSON, f"controller/{name} is disabled", remedy)
+    setting = setting_display_name(f"controller/{name}")
+    remedy = f"run `ringrift-node settings change {setting} enabled=true`"
+    return StageObstacle(Wait.PERSON, f"{setting} is disabled", remedy)
 
 
 def find_generation_limit(state: State, key: str) -> StageObstacle | None:

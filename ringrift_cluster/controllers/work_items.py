@@ -169,9 +169,12 @@ def choose_next_item_name(state: State, series: ItemSeries) -> str | StageObstac
     if wait_ms <= 0:
         return name
     links = [*reversed(list_transitive_dependencies(state, previous)), *list_item_and_later_stages(state, previous)]
-    item = next((link for link in links if link.status is not WorkStatus.COMPLETED), previous)
+    # The later items of a chain are cancelled with the item that fails, and need a retry too.
+    unsuccessful_items = [link for link in links if link.status not in (*OPEN_WORK, WorkStatus.COMPLETED)]
+    item = next(iter(unsuccessful_items), previous)
     cause = f"{item.work} ({item.status}) will be retried in {math.ceil(wait_ms / 60_000)} min"
-    remedy = "" if item.status is WorkStatus.COMPLETED else f"to retry now, run `ringrift-node jobs retry {item.work}`"
+    item_ids = " ".join(link.work for link in unsuccessful_items)
+    remedy = f"to retry now, run `ringrift-node jobs retry {item_ids}`" if item_ids else ""
     return StageObstacle(Wait.RETRY, cause, remedy, item.reason[:300], item.work)
 
 

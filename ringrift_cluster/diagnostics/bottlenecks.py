@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
+from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_mean_games_per_job,
@@ -26,6 +27,7 @@ from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.schema.figures import Totals
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.automatic_sizes import list_sizes_of_paths
 from statemachine.settings.game_configs import GameConfig, SizeName
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Needs
@@ -134,6 +136,8 @@ def _describe_lockstep(
         summary = "its lockstep pacing, whose short jobs spend their time on start-up"
     else:
         return None
+    if is_set_by_branch(state, key, "training.pacing"):
+        return BottleneckKind.LOCKSTEP, summary, "the branch sets its own pacing"
     values = "pacing=independent"
     if runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay"):
         values += " played_by=newest"
@@ -186,7 +190,11 @@ def _describe_fixed_sizes(state: State, key: str, config: GameConfig, idle_text:
 
 def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: Iterable[SizeName]) -> str:
     """Return the command that makes those of these sizes automatic that are fixed, or an empty string."""
-    values = " ".join(f"{size}=auto" for size in sizes if size in config.training.fixed_sizes)
+    fixed_sizes = [size for size in sizes if size in config.training.fixed_sizes]
+    branch_sizes = list_sizes_of_paths(state.branches[key].spec.changes) if key in state.branches else []
+    values = " ".join(f"{size}=auto" for size in fixed_sizes if size not in branch_sizes)
+    if fixed_sizes and not values:
+        return f"the branch sets its own {' and '.join(fixed_sizes)}"
     command = f"`ringrift-node configs set {state.index.root_config(key)} {values}`"
     return f"to let the cluster choose, run {command}" if values else ""
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.controllers.config_advice import describe_champion_replacement
 from statemachine.jobs import input_waits
+from statemachine.origins import is_pipeline_item
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import Actual, InputTransfer, Job
+from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.work.availability import describe_node_retirement, is_artifact_unavailable
 from statemachine.work.eligibility import Obstacle
 from statemachine.work.gang_members import list_gang_members
 
@@ -27,8 +31,24 @@ def find_input_transfer_obstacle(state: State, first_job: Job) -> Obstacle | Non
         else:
             text = _describe_unreported_transfer(next(iter(missing_files.values())))
         others = f" (1 of {len(missing_files)} missing files)" if len(missing_files) > 1 else ""
-        return Obstacle("input_transfer", f"{job.peer} is waiting for {text}{others}")
+        advice = advise_on_unavailable_input(state, state.work[job.work])
+        return Obstacle("input_transfer", f"{job.peer} is waiting for {text}{others}{advice}")
     return None
+
+
+def advise_on_unavailable_input(state: State, item: Work) -> str:
+    """Return a message suffix with the remedy if no reachable node has one of an item's inputs, or an empty string."""
+    digest = next((digest for digest in item.reads if is_artifact_unavailable(state, digest)), "")
+    if not digest:
+        return ""
+    advice = "; start a node that has the file"
+    # The pipeline would replace a cancelled item only after a delay, or with an item that reads the same file.
+    if is_pipeline_item(item):
+        if digest == state.index.champions.get(item.spec.config):
+            return f"{advice}, or {describe_champion_replacement(state, item.spec.config)}"
+        if node := next((holder for holder in state.artifacts[digest].holders if holder in state.peers), ""):
+            return f"{advice}; {describe_node_retirement(state, node)}"
+    return f"{advice}, or run `ringrift-node jobs cancel {item.work}`"
 
 
 def _find_reported_file_in_transit(state: State, job: Job) -> tuple[Artifact, ...]:

@@ -60,7 +60,7 @@ def _describe_stage_change(state: State, config: GameConfig, item: Work, require
     path = f"{stage_path}.needs.{requirement}"
     # A change of the parent would replace all requirements that a branch inherits from a template of its own.
     if any(is_set_by_branch(state, spec.config, f"{stage_path}.{field}") for field in ("needs", "template")):
-        return describe_branch_restart(path, amount)
+        return describe_branch_restart(state, spec.config, path, amount)
     text = describe_config_change(state, spec.config, path, amount)
     template = state.template(spec.template)
     if template is not None and template.project and not is_game_module_template(template):

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs, requirements
-from ringrift_cluster.diagnostics.input_transfers import find_input_transfer_obstacle
+from ringrift_cluster.diagnostics.input_transfers import advise_on_unavailable_input, find_input_transfer_obstacle
 from ringrift_cluster.diagnostics.node_survey import (
     NodeRestrictions,
     NodeSurvey,
@@ -151,7 +151,7 @@ class SchedulingExplainer:
         wait_s = max(lease_end_ms(job, state.peers) - state.now_ms + 999, 0) // 1000
         text = f"; {node.peer} is {node.status}, and unless it returns, the item is requeued within {wait_s} s"
         if node.status is PeerStatus.DEAD:
-            text += f"; if the machine is gone for good, `ringrift-node nodes retire {node.peer}` releases the item"
+            text += f"; {availability.describe_node_retirement(state, node.peer)} to release the item"
         return text
 
     def explain_stalled_queue(self) -> Why | None:
@@ -287,11 +287,11 @@ class SchedulingExplainer:
                 *work_defaults.list_typo_warnings(state, item.spec),
             ]
             return Obstacle("unclaimed", "; ".join(messages))
-        return (
-            obstacle
-            or find_unavailable_input_obstacle(item, partial(availability.is_artifact_unavailable, state))
-            or self._find_exclusive_item_conflict(item)
-        )
+        if obstacle is not None:
+            return obstacle
+        if obstacle := find_unavailable_input_obstacle(item, partial(availability.is_artifact_unavailable, state)):
+            return replace(obstacle, detail=obstacle.detail + advise_on_unavailable_input(state, item))
+        return self._find_exclusive_item_conflict(item)
 
     def _find_exclusive_item_conflict(self, item: Work) -> Obstacle | None:
         if item.work in self._forecast.next_pass.allocations or self._forecast.next_pass.is_runnable(item):

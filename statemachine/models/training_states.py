@@ -9,7 +9,7 @@ from statemachine.cluster.tombstones import was_config_deleted_since_restore
 from statemachine.models.training_line import find_newest_step_with_state, list_steps_with_state
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.state import State
-from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.availability import describe_node_retirement, is_artifact_unavailable
 
 #: Maximum number of nodes that a message names.
 MAX_NAMED = 8
@@ -40,11 +40,11 @@ def find_reason_training_must_wait(state: State, key: str) -> TrainingWaitReason
     name = f"the newest training state ({continued.state[:12]})"
     for digest, subject in ((continued.state, name), (continued.model, f"the model of {name}")):
         if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
+            retirement = f"; or, {describe_node_retirement(state, holders[0])}" if holders[0] in state.peers else ""
             return TrainingWaitReason(
                 f"{subject} is stored only on {_format_node_names(holders)}, which cannot be reached",
                 "start a node that has the file; or, to continue without the file, run "
-                "`ringrift-node nodes retire NODE` if the node is gone for good, or "
-                f"`ringrift-node artifacts remove {continued.state[:12]}`",
+                f"`ringrift-node artifacts remove {continued.state[:12]}`{retirement}",
             )
     return None
 
@@ -76,8 +76,8 @@ def explain_if_newer_states_may_exist(state: State, key: str) -> TrainingWaitRea
         return TrainingWaitReason(
             f"a newer training state may be on a node that has not reported its files since the restore "
             f"({_format_node_names(unreported_nodes)})",
-            "start each node, or run `ringrift-node nodes retire NODE` if it is gone for good; if the node is running, "
-            "check its log for a store or bucket that it cannot list",
+            f"start each node; {describe_node_retirement(state, unreported_nodes[0])} once the node is dead; "
+            "if the node is running, check its log for a store or bucket that it cannot list",
         )
     return None
 

@@ -21,6 +21,13 @@ def is_artifact_unavailable(state: State, digest: str) -> bool:
     return not find_object_store_proxy_nodes(state, artifact)
 
 
+def describe_node_retirement(state: State, node: str) -> str:
+    """Return the instruction that ends all waits for a dead node and its files."""
+    is_voter = any(voter.node == node for voter in state.voters.voters)
+    first_step = f"`ringrift-node cluster voters remove {node}`, then " if is_voter else ""
+    return f"if {node} is gone for good, run {first_step}`ringrift-node nodes retire {node}`"
+
+
 def find_object_store_proxy_nodes(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each node that can fetch an artifact from an object store on request."""
     if artifact is None:

@@ -72,10 +72,10 @@ def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool])
     for required_input in work.spec.inputs:
         if unserved(required_input.digest):
             text = f"no live node has its input {required_input.name!r} (artifact {required_input.digest[:12]})"
-            return Obstacle("input_unserved", f"{text}; restore a node that has the file, or cancel the item")
+            return Obstacle("input_unserved", text)
     if unavailable := next(filter(unserved, work.window or ()), ""):
         text = f"artifact {unavailable[:12]} in its training window is not available on any live node"
-        return Obstacle("input_unserved", f"{text}; restore a node that has the file, or cancel the item")
+        return Obstacle("input_unserved", text)
     return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from statistics import mean
 
-from ringrift_cluster.controllers.config_advice import describe_config_change
+from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
 from ringrift_cluster.controllers.obstacles import (
     NO_FIRST_MODEL,
     StageObstacle,
@@ -54,7 +54,8 @@ def compute_selfplay_job_limit(
     if obstacle := find_generation_limit(state, key) or find_disabled_controller(state, "population"):
         return obstacle
     if not config.selfplay.stock:
-        remedy = describe_config_change(state, key, "selfplay.stock", "auto" if config.training.is_independent else "2")
+        accepts_auto = config.training.is_independent and not is_set_by_branch(state, key, "selfplay.stock")
+        remedy = describe_config_change(state, key, "selfplay.stock", "auto" if accepts_auto else "2")
         return StageObstacle(Wait.PERSON, "selfplay.stock is set to 0", f"to play games, {remedy}")
     if target_message := describe_if_target_elo_reached(state, key):
         return StageObstacle(Wait.NOTHING, target_message)
@@ -73,7 +74,7 @@ def compute_selfplay_job_limit(
         waiting_games = 0
     if waiting_games >= ahead_games:
         cause = f"self-play is paused until the next training job (new games: {waiting_games}, limit: {ahead_games})"
-        change = describe_config_change(state, key, "selfplay.ahead_games", "N")
+        change = describe_config_change(state, key, "selfplay.ahead_games", str(2 * waiting_games))
         remedy = "" if config.training.is_automatic("ahead_games") else f"to raise the limit, {change}"
         return StageObstacle(Wait.STAGE, cause, remedy, awaited_stage="training")
     limit = math.ceil((ahead_games - waiting_games) / games_per_job)

@@ -23,6 +23,7 @@ from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
 from executors.text.plurals import format_count
+from ringrift_cluster.controllers.config_advice import describe_champion_replacement
 from ringrift_cluster.controllers.obstacles import (
     NO_FIRST_MODEL,
     Decision,
@@ -79,11 +80,6 @@ from statemachine.work.window_size import count_games_of_generation, count_windo
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
-_NO_REACHABLE_MODEL = StageObstacle(
-    Wait.PERSON,
-    "no reachable node has a model from which training can continue",
-    "start a node that has one, or choose another champion with `ringrift-node models promote`",
-)
 
 
 def queue_training(state: State) -> list[Command]:
@@ -175,9 +171,12 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     if isinstance(name, StageObstacle):
         return name
     head = find_head(state, key)
+    if head is None and key in state.index.champions:
+        remedy = f"start a node that has one, or {describe_champion_replacement(state, key)}"
+        return StageObstacle(Wait.PERSON, "no reachable node has a model from which training can continue", remedy)
     if head is None:
         # Games can exist before the first model, such as in a branch with a new architecture.
-        return _NO_REACHABLE_MODEL if key in state.index.champions else NO_FIRST_MODEL
+        return NO_FIRST_MODEL
     import_generation = imported_games.plan_import_generation(state, key, config, totals)
     if import_generation is not None:
         totals = import_generation.totals

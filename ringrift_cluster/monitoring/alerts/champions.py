@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from ringrift_cluster.controllers.config_advice import describe_champion_replacement
 from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.names import format_model_name
-from statemachine.queries import champion_digest, champion_history
+from statemachine.queries import champion_digest
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.state import State
@@ -64,22 +65,11 @@ def _build_unavailable_champion_alert(state: State, config: str, digest: str, co
     """Build the alert for champions whose file no node can serve, which blocks self-play and gating tests."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
-    target = _find_rollback_target_model(state, config)
-    name, target_name = format_model_name(state, config, digest), format_model_name(state, config, target)
-    command = f"ringrift-node models rollback {config} {target_name} --reason lost"
-    rollback = f"roll back to the latest available champion: `{command}`"
+    name = format_model_name(state, config, digest)
     subject = "model is" if count == 1 else "models are"
     text = f"{count} champion {subject} not available from any live node; {name} of {config}: {cause}"
-    alternative = rollback if target else "promote another model, because no former champion is available either"
+    alternative = describe_champion_replacement(state, config)
     return UNSERVED_CHAMPION.build_alert(count, text, f"; start a node that has the file, or {alternative}")
-
-
-def _find_rollback_target_model(state: State, config: str) -> str:
-    """Return the config's latest former champion whose file is available, or an empty string."""
-    former = champion_history(state, config)[1:]
-    return next(
-        (digest for digest in former if digest in state.artifacts and not is_artifact_unavailable(state, digest)), ""
-    )
 
 
 ROLLED_BACK = AlertKind("rolled_back", "A new champion lost to its predecessor, which was restored.")
