@@ -200,6 +200,8 @@ def _validate_and_encode_setting_changes(state: State, config: GameConfig, body:
         changes[path] = msgspec.json.encode(new_value, order="sorted").decode()
     try:
         changed = decode_setting(name, msgspec.json.encode(value).decode())
+        # A size that a branch sets becomes fixed, and must then fit the other sizes.
+        build_branch_config(body.parent, state.settings[name].value, changes)
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
     assert isinstance(changed, GameConfig)  # Every `config/` setting decodes to this type.

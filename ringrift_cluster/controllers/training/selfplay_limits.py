@@ -73,7 +73,7 @@ def compute_selfplay_job_limit(
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         waiting_games = 0
     if waiting_games >= ahead_games:
-        cause = f"self-play is paused until the next training job (new games: {waiting_games}, limit: {ahead_games})"
+        cause = f"self-play waits for the next training job (new games: {waiting_games}, ahead_games: {ahead_games})"
         change = describe_config_change(state, key, "selfplay.ahead_games", str(2 * waiting_games))
         remedy = "" if config.training.is_automatic("ahead_games") else f"to raise the limit, {change}"
         return StageObstacle(Wait.STAGE, cause, remedy, awaited_stage="training")
