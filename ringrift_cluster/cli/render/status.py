@@ -19,6 +19,7 @@ from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, C
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
+from statemachine.types import NodeProblemCode
 
 #: A node that is this many entries behind, or has had no contact for this long, shows its Raft details.
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
@@ -27,7 +28,9 @@ MAX_LISTED_QUARANTINED = 5
 #: Maximum number of configs whose bottlenecks are listed. Those that leave machines unused come first.
 MAX_LISTED_BOTTLENECKS = 3
 #: The kinds of alerts with which the cluster is shown as degraded.
-DEGRADING_KINDS = frozenset({VOTER_SILENT.name, NODE_UNREACHABLE.name, NODE_DEGRADED.name, TASK_FAILING.name})
+DEGRADING_KINDS = frozenset(
+    {VOTER_SILENT.name, NODE_UNREACHABLE.name, NODE_DEGRADED.name, TASK_FAILING.name, *NodeProblemCode}
+)
 #: Separates an alert from its advice, which is any later clause with a command.
 ADVICE = re.compile(r"; (?=[^;`]*`ringrift-node )")
 

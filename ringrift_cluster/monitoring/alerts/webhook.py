@@ -114,17 +114,20 @@ class AlertNotifier:
     async def _collect_active_alerts(self) -> dict[str, str]:
         """Return the messages of the active alerts that this node is responsible for sending, keyed by alert name."""
         status = self._replica.status()
+        # A former leader resolves its alerts when they end, not when it loses its leadership.
+        sent_alerts = {name: alert.sentence for name, alert in self._tracked.items() if alert.is_notified}
         if status.leader_id is None:
             # The state may be unreadable, and its other alerts are out of date.
             alert = build_no_leader_alert(status.node_id)
-            return {alert.kind: alert.headline}
-        if status.role != "leader":
+            return sent_alerts | {alert.kind: alert.headline}
+        if status.role != "leader" and not sent_alerts:
             return {}
         summary = (await self._replica.read(self._summarize_alerts)).value
         headlines: dict[str, list[str]] = {}
         for alert in summary.alerts:
-            if alert.kind not in UNSENT_KINDS:
-                headlines.setdefault(format_alert_name(alert), []).append(alert.headline)
+            name = format_alert_name(alert)
+            if alert.kind not in UNSENT_KINDS and (status.role == "leader" or name in sent_alerts):
+                headlines.setdefault(name, []).append(alert.headline)
         return {name: "; ".join(texts) for name, texts in headlines.items()}
 
     def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:

@@ -127,6 +127,22 @@ async def test_a_failing_task_is_sent_without_its_error(told: Told, services: Se
     assert "hunter2" not in str(told.webhook.got)
 
 
+@pytest.mark.parametrize("next_leader", ["b", None])
+async def test_a_loss_of_leadership_resolves_no_alert(
+    told: Told, replica: MemoryReplica, next_leader: str | None
+) -> None:
+    told.alarms = (DISK,)
+    await told.wait(2 * DEBOUNCE_S)
+    replica.override_status(role="voter", leader_id=next_leader)
+    await told.wait(3 * DEBOUNCE_S)
+    assert ("disk_filling", "resolved") not in told.webhook.told
+    replica.override_status(role="voter", leader_id="b")
+    told.alarms = (FAILED,)
+    await told.wait(3 * DEBOUNCE_S)
+    assert ("disk_filling", "resolved") in told.webhook.told
+    assert ("failed_tests", "firing") not in told.webhook.told
+
+
 async def test_short_lived_alert_is_not_sent(told: Told) -> None:
     for _ in range(10):
         told.alarms = (DISK,)
