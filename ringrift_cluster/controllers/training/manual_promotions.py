@@ -18,10 +18,15 @@ from statemachine.tallies import total_games
 
 def list_withheld_candidates(state: State, key: str) -> list[str]:
     """Return the candidates that have passed the gate and wait for a person, oldest first."""
+    return [digest for digest in list_passed_candidates(state, key) if is_available(state, digest)]
+
+
+def list_passed_candidates(state: State, key: str) -> list[str]:
+    """Return the withheld candidates, and those that will be withheld again when a node with their file returns."""
     config, champion = state.config(key), queries.champion_digest(state, key)
     if config is None or not champion or not are_promotions_manual(state):
         return []
-    candidates = (digest for digest in queries.candidate_digests(state, key) if is_available(state, digest))
+    candidates = queries.candidate_digests(state, key)
     return [digest for digest in candidates if _has_passed_gate(state, key, config, digest, champion)]
 
 

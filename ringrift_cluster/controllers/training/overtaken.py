@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
+from ringrift_cluster.controllers.training.manual_promotions import list_passed_candidates
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
@@ -28,7 +28,8 @@ def is_trained_by_pipeline(state: State, digest: str) -> bool:
 def list_overtaken_candidates(state: State, key: str, config: GameConfig, validated: Sequence[str]) -> list[str]:
     """Return the pipeline's candidates that need no gating match. `validated` have passed their baseline checks."""
     champion = state.models.get(queries.champion_digest(state, key))
-    withheld = [digest for digest in list_withheld_candidates(state, key) if is_trained_by_pipeline(state, digest)]
+    passed = [digest for digest in list_passed_candidates(state, key) if is_trained_by_pipeline(state, digest)]
+    withheld = [digest for digest in passed if is_available(state, digest)]
     if champion is None or not (config.training.is_independent or withheld):
         return []
     digests = queries.candidate_digests(state, key)
@@ -43,7 +44,7 @@ def list_overtaken_candidates(state: State, key: str, config: GameConfig, valida
         # The newest withheld candidate takes the place of the champion that it would have become.
         if withheld and model.seq <= state.models[withheld[-1]].seq:
             return model.digest != withheld[-1]
-        if not config.training.is_independent:
+        if model.digest in passed or not config.training.is_independent:
             return False
         if model.seq < newest_tested_seq:
             return True

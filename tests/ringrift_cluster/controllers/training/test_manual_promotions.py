@@ -11,8 +11,8 @@ from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from statemachine import queries
-from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit
+from statemachine.commands.artifacts import DropHolder, RegisterArtifact
+from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, ResumeConfig
 from statemachine.commands.models import PromoteModel
 from statemachine.feature_levels import MANUAL_PROMOTIONS
 from statemachine.models.rejections import was_skipped
@@ -75,6 +75,19 @@ def test_weaker_successors_are_rejected_and_do_not_displace_a_candidate_that_pas
     assert train_to_limit(fleet, 4)[-1].status is ModelStatus.REJECTED
     assert list_withheld_candidates(fleet.state, CONFIG) == [passed]
     assert passed in fleet.state.artifacts
+
+
+def test_a_candidate_that_passed_outlasts_the_absence_of_its_file(fleet: Fleet) -> None:
+    run_until(fleet, lambda: list_withheld_candidates(fleet.state, CONFIG))
+    (passed,) = list_withheld_candidates(fleet.state, CONFIG)
+    fleet.score = lambda work: 1 if work.startswith("gauntlet") else 3
+    train_to_limit(fleet, 2)
+    holders = fleet.state.artifacts[passed].holders
+    fleet.apply(*(DropHolder(passed, name) for name in holders))
+    fleet.apply(ResumeConfig(CONFIG))
+    assert not list_withheld_candidates(fleet.state, CONFIG)
+    fleet.run_policies()
+    assert fleet.state.models[passed].status is ModelStatus.CANDIDATE
 
 
 def test_the_model_of_a_user_is_never_skipped(fleet: Fleet) -> None:
