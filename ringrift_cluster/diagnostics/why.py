@@ -361,15 +361,23 @@ class SchedulingExplainer:
     # --- Nodes ------------------------------------------------------------------------------------------------------
 
     def has_idle_node(self, key: str, stage: str) -> bool:
-        """Return whether a node has room for a job of a config's stage, and is not about to get another config's."""
+        """Return whether a node has room for a job of a config's stage, and no other use for that room."""
         state = self._state
         survey = self._get_survey_of_class(stage, key, state.configs()[key].stages[stage])
-        assignments = self._forecast.assignment_by_node
         return any(
             survey.has_capacity(peer, list_active_jobs_on_node(state, peer.peer))
             for peer in sample_evenly([*state.peers.values()])
-            if peer.peer not in assignments or state.work[assignments[peer.peer][0]].spec.config == key
+            if not self._is_node_taken(peer.peer, key)
         )
+
+    def _is_node_taken(self, node: str, key: str) -> bool:
+        """Return whether a node is about to get another config's item, or is finishing its jobs for a reservation."""
+        assignment = self._forecast.assignment_by_node.get(node)
+        if assignment is None:
+            return False
+        work, is_reserved = assignment
+        is_making_room = is_reserved and bool(self._state.index.live_jobs_of(node))
+        return is_making_room or self._state.work[work].spec.config != key
 
     def explain_node(self, peer: Peer) -> Why:
         """Explain why a node is not given more work."""

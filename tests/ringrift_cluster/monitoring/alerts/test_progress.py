@@ -6,10 +6,12 @@ from collections.abc import Callable
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training import train
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics import node_survey
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
@@ -18,9 +20,11 @@ from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.peers import DrainPeer
+from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.settings import Controller
+from statemachine.types import Needs
 from tests.support.fleet import Fleet
 from tests.support.stage_states import (
     build_fleet_with_one_config,
@@ -158,3 +162,20 @@ def test_the_time_of_a_pause_does_not_count(fleet: Fleet, pause, resume) -> None
     fleet.apply(resume)
     assert run_for(fleet, 4) == {""}
     assert run_for(fleet, 2) == {"", "person"}
+
+
+def test_a_busy_node_that_the_config_has_reserved_is_not_idle() -> None:
+    fleet = build_fleet_with_one_config(CONFIG, peers=1, slots=4)
+    config = fleet.state.stored_configs[CONFIG]
+    stage = replace(config.training.stage, needs=Needs(cpu_slots=4))
+    fleet.apply(change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, stage=stage))))
+    fleet.apply(AddWork("report", "report", template=config.initial.template, needs=Needs(cpu_slots=1)))
+    for _ in range(50):
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
+            if job.config == CONFIG:
+                fleet.finish_job(job)
+    explainer = SchedulingExplainer(fleet.state)
+    (training,) = explainer.pipelines.list_first_queued_items(CONFIG, "training")
+    assert [reason.code for reason in explainer.explain_item(training).reasons] == ["room_kept"]
+    assert not explainer.has_idle_node(CONFIG, "selfplay")
