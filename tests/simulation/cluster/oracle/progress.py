@@ -56,8 +56,17 @@ class ProgressOracle:
             if key in self._world.state.paused_configs or any(self._explains(alert, key) for alert in alerts):
                 self._explained_at_ms[key] = now_ms
             silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
-            if now_ms - silent_since_ms > MAX_SILENCE_MS:
-                self.report_no_model(key, f"and no alert for {MAX_SILENCE_MS // HOUR_MS} hours")
+            silent_ms = now_ms - silent_since_ms
+            if silent_ms > MAX_SILENCE_MS and (silent_ms > 2 * MAX_SILENCE_MS or not self._has_long_generation(key)):
+                self.report_no_model(key, f"and no alert for {silent_ms // HOUR_MS} hours")
+
+    def _has_long_generation(self, key: str) -> bool:
+        """Return whether a config's automatic generation has grown, and the config has played games within an hour."""
+        state = self._world.state
+        if state.configs()[key].training.games_between <= state.stored_configs[key].training.games_between:
+            return False
+        files = (state.artifacts[digest] for _, digest in state.index.artifacts.get(("games", key), ()))
+        return any(state.now_ms - file.created_at_ms < HOUR_MS for file in files)
 
     def stop(self) -> None:
         """Expect no more models, because self-play has been stopped."""
