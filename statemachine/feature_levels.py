@@ -324,3 +324,5 @@ MANUAL_PROMOTIONS = 7
 PROGRESS_TIMES = 7
 #: Nodes report their controllers and other background tasks that keep failing.
 FAILING_TASKS = 7
+#: A node is not blamed for a job that may be waiting for an older checkpoint from another node.
+OLDER_CHECKPOINT_WAITS = 7

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from statemachine.commands.jobs import ReportInputTransfer
-from statemachine.feature_levels import INPUT_WAITS
+from statemachine.feature_levels import INPUT_WAITS, OLDER_CHECKPOINT_WAITS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import Actual, Desired, InputTransfer, Job
 from statemachine.schema.peers import PeerStatus
@@ -57,7 +57,12 @@ def _list_files_behind_other_links(txn: Txn, job: Job) -> list[str]:
         return []
     state = txn.state
     live_voters = {name for name in state.index.voter_peers if state.peers[name].status is PeerStatus.ALIVE}
-    return [row.digest for row in iter_missing_files(state, job) if live_voters.isdisjoint(row.holders)]
+    files = list(iter_missing_files(state, job))
+    if txn.cluster.supports(OLDER_CHECKPOINT_WAITS) and any(row.kind == checkpoints.KIND for row in files):
+        # The agent may have turned to an older checkpoint before the newest one reached a voter.
+        retained = checkpoints.retained_checkpoints(state, state.work[job.work])
+        files += [row for row in retained if row.holders and job.peer not in row.holders]
+    return [row.digest for row in files if live_voters.isdisjoint(row.holders)]
 
 
 @handles(ReportInputTransfer)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from statemachine.commands import required_feature_level
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportInputTransfer, ReportJob, SaveCheckpoint, StopJob
-from statemachine.feature_levels import INPUT_WAITS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import INPUT_WAITS, OLDER_CHECKPOINT_WAITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import input_waits
 from statemachine.schema.jobs import Desired
 from statemachine.settings import Timing
@@ -150,6 +150,28 @@ def test_a_released_job_is_excused_only_by_code_that_another_node_did_not_delive
         ReleaseJob("w.1", 1, "cannot prepare the project"),
     )
     assert get_penalties(cluster) == (is_blamed, 0)
+
+
+@pytest.mark.parametrize(
+    ("level", "newest_holder", "older_holder", "is_blamed"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, "voter", "holder", False),
+        (SUPPORTED_FEATURE_LEVEL, "voter", "voter", True),
+        (SUPPORTED_FEATURE_LEVEL, "voter", "reader", True),
+        (SUPPORTED_FEATURE_LEVEL, "reader", "holder", True),
+        (OLDER_CHECKPOINT_WAITS - 1, "voter", "holder", True),
+    ],
+)
+def test_an_older_checkpoint_excuses_a_node_that_lacks_the_newest(
+    level: int, newest_holder: str, older_holder: str, is_blamed: bool
+) -> None:
+    cluster, older, newest = create_cluster(level), digest_of("older"), digest_of("newest")
+    cluster.apply_steps(add_work("w"), assign_work("w", "holder"), start_job("w"))
+    cluster.apply_steps(SaveCheckpoint("w.1", 1, older, 5), AddHolder(older, "second"), AddHolder(older, older_holder))
+    cluster.apply_steps(SaveCheckpoint("w.1", 1, newest, 5), AddHolder(newest, newest_holder))
+    cluster.apply_steps(fail_job("w", "infrastructure"))
+    cluster.advance_time(60_000, NODES).apply_steps(assign_work("w", "reader"), ReportJob("w.2", 2, "starting"))
+    assert get_penalties(cluster.advance_time(WINDOW_MS, NODES)) == (is_blamed, 0)
 
 
 def test_a_missing_file_excuses_neither_a_silent_agent_nor_a_job_that_ran() -> None:
