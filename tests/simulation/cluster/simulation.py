@@ -115,6 +115,7 @@ class Simulation:
             self._files.observe_restore,
             self._checkpoints.observe_restore,
             self._champions.observe_restore,
+            self._conditions.observe_restore,
             self._deletions.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,

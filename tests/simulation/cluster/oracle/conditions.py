@@ -19,6 +19,13 @@ class ConditionsOracle:
         self._first_conditions: dict[tuple[str, int], tuple[str, object, object]] = {}
         world.cluster.observers.append(self._observe_command)
 
+    def observe_restore(self) -> None:
+        """Forget the tests that the backup lacks. The clock is set back, so even their start times can recur."""
+        state = self._world.state
+        for name, started_at_ms in list(self._first_conditions):
+            if name not in state.plans and name not in state.gauntlets:
+                del self._first_conditions[name, started_at_ms]
+
     def _find_running_test(self, name: str) -> Plan | Gauntlet | None:
         """Return a running test, unless it started before the upgrade and therefore follows the settings."""
         state = self._world.state
