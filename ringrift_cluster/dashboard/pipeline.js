@@ -37,20 +37,20 @@ function summaryLink({ state, summary, job, gating }) {
   return href ? h("a", { href }, summary) : summary;
 }
 
-/** Explain a problem in full. An ordinary wait needs only the first clause of its reason. */
-function detailLine({ state, detail, job }) {
-  if (!PROBLEM_STATES.includes(state)) return detail && h("p", { class: "detail", title: detail }, withJobLinks(capitalizeMessage(firstClause(detail))));
+/** Explain a problem or a required action in full. An ordinary wait needs only the first clause of its reason. */
+function detailLine({ state, detail, job }, action) {
+  if (!PROBLEM_STATES.includes(state) && (!action || detail !== action)) return detail && h("p", { class: "detail", title: detail }, withJobLinks(capitalizeMessage(firstClause(detail))));
   return [h("p", { class: "detail" }, withJobLinks(capitalizeMessage(detail))), job && h("p", null, h("a", { href: jobAddress(job) }, "Show the log"))];
 }
 
-const stageItem = (stage, config) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
+const stageItem = (stage, config, action) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
   h("span", { class: "step" }, toneIcon(stageTone(stage))),
   h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage)),
   h("p", null, summaryLink(stage)),
   progressBar(stage, config),
-  detailLine(stage));
+  detailLine(stage, action));
 
-export const stageList = ({ config, stages }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config)));
+export const stageList = ({ config, stages, required_action: action }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config, action)));
 
 const TIME_TITLES = { selfplay: "self-play", training: "training", matches: "matches", startup: "start-up" };
 

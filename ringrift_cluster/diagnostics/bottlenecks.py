@@ -166,7 +166,11 @@ def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit 
     waited_ms = state.now_ms - item.ready_at_ms if item and item.status is WorkStatus.PENDING else 0
     if not obstacle.is_fault and waited_ms <= MAX_TRAINING_WAIT_MS:
         return None
-    return BottleneckKind.TRAINING, f"training, because {obstacle.cause}", obstacle.remedy or "no action is needed"
+    return (
+        BottleneckKind.TRAINING,
+        f"training, because {obstacle.cause}",
+        obstacle.remedy or "the pipeline tries again by itself",
+    )
 
 
 def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:

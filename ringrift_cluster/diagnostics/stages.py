@@ -121,7 +121,10 @@ class _StageInspector:
 
     def describe_gating(self) -> StageOverview:
         state, key = self._state, self._key
-        stage = StageOverview(stage="gating", state=StageState.WAITING, summary="no candidate")
+        request = describe_withheld_promotion(state, key)
+        stage = StageOverview(
+            stage="gating", state=StageState.WAITING, summary="no new candidate" if request else "no candidate"
+        )
         tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
         test = next((test for test in tests if classify_gauntlet_kind(test) is PlayerTestKind.GATING), None)
         if test is not None:
@@ -146,7 +149,7 @@ class _StageInspector:
         stage = self._add_condition(stage, ["evaluation"], failure, since_ms)
         if stage.state in (StageState.FAILING, StageState.RETRYING, StageState.BLOCKED):
             return stage
-        return replace(stage, detail=describe_withheld_promotion(state, key) or stage.detail)
+        return replace(stage, detail=request or stage.detail)
 
     def _name_model(self, digest: str) -> str:
         model = self._state.models.get(digest)

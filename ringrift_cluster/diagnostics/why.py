@@ -419,6 +419,10 @@ class SchedulingExplainer:
                 idle_reasons.append(Obstacle("no_work", text))
             return _build_explanation(peer.status, text, idle_reasons)
         obstacles = test_limits
+        for key in sample_evenly([*state.configs()]):
+            _, origin = self.pipelines.find_origin_of_wait(key)
+            if origin.is_fault:
+                obstacles.append(Obstacle("no_work", f"{key}: {origin.sentence}"))
         for item in waiting:
             obstacle = self._find_item_obstacle(item)
             if obstacle is None and state.resource_needs(item.spec).nodes > 1:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import islice
 
 from statemachine.accounting.speeds import evict_oldest_row_if_table_full
 from statemachine.feature_levels import PROGRESS_TIMES, USAGE_ACCOUNTING
@@ -52,9 +53,9 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0, *, has_result: bool = F
     on_gpu = bool(job.gpus)
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)
-    has_progressed = has_result or (has_run_long_enough(job, now) and job.stop_class != "hung")
     progress_field = {}
     if txn.cluster.supports(PROGRESS_TIMES):
+        has_progressed = has_result or (job.stop_class != "hung" and has_run_long_enough(txn.state, job, now))
         previous_progress_ms = row.last_progress_ms if row else 0
         progress_field["progress_at_ms"] = now if has_progressed else previous_progress_ms
     if row is None:
@@ -71,9 +72,18 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0, *, has_result: bool = F
     )
 
 
-def has_run_long_enough(job: Job, now_ms: int) -> bool:
-    """Return whether a job counts as progress even if it fails. A program that crashes on starting does not."""
-    return 0 < job.started_at_ms <= now_ms - MIN_PROGRESS_MS
+def has_run_long_enough(state: State, job: Job, now_ms: int) -> bool:
+    """Return whether a job counts as progress even if it fails.
+
+    The job must outlast a crash on starting, and the last attempt of an item whose permanent failure is still open.
+    """
+    min_run_ms = MIN_PROGRESS_MS
+    for _, name in islice(reversed(state.index.open_failures.get((job.work_type, job.config), ())), 1):
+        failed_job = state.jobs.get(f"{name}.{state.work[name].grants}")
+        min_run_ms += (
+            failed_job.finished_at_ms - failed_job.started_at_ms if failed_job and failed_job.started_at_ms else 0
+        )
+    return 0 < job.started_at_ms <= now_ms - min_run_ms
 
 
 def config_totals(txn: Txn, config: str) -> Totals:

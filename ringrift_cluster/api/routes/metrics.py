@@ -126,7 +126,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
     stalled_count = sum(alert.kind == STALLED.name and not alert.work_type for alert in alerts)
-    yield gauge("configs_stalled", "Configs that make no progress although a suitable node is idle", stalled_count)
+    yield gauge("configs_stalled", "Configs that make no progress for another reason than busy nodes", stalled_count)
     yield gauge("selfplay_jobs_running", "Active self-play jobs", jobs.get("selfplay", 0))
     yield gauge("training_jobs_running", "Active training jobs", jobs.get("training", 0))
     yield gauge(

@@ -49,7 +49,7 @@ def show_cluster_status(
             gpus = _fetch_gpus(client) if call.wide else []
             return call.name_work_in(format_cluster_status(checked_status, overview, url, gpus))
 
-        call.emit(cluster_status, render)
+        call.emit(replace(cluster_status, alarms=checked_status.alarms), render)
     if check and checked_status.alarms:
         raise Exit(EXIT_ATTENTION)
 

@@ -65,7 +65,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: A config makes no progress although a suitable node is idle. Run `ringrift-node status` to see the obstacle.
+          summary: A config makes no progress. Run `ringrift-node status` to see the obstacle.
       - alert: RingriftWorseThanGuessing
         expr: >
           max by (config) (ringrift_training_loss{loss="validation_value"} and on (job, instance) ringrift:current)

@@ -16,7 +16,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 
 NO_LEADER = AlertKind("no_leader", "The responding node knows of no leader.")
 VOTER_SILENT = AlertKind("voter_silent", "A voter is unreachable.")
-NODE_UNREACHABLE = AlertKind("node_unreachable", "A node misses heartbeats, and is neither ephemeral nor has left.")
+NODE_UNREACHABLE = AlertKind("node_unreachable", "A permanent node that has not left misses heartbeats.")
 CLUSTER_PAUSED = AlertKind("cluster_paused", "Scheduling is paused in the whole cluster.")
 
 

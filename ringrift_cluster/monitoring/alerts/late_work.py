@@ -31,13 +31,9 @@ def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
     if state.cluster.paused:
         return ()
     reasons = SchedulingExplainer(state)
-    overdue_items = _list_overdue_items(state, reasons)
     return (
-        *_find_stalled_config_alerts(state, reasons, {item.work for item, _ in overdue_items[:MAX_EXPLAINED]}),
-        *(
-            _build_stalled_work_alert(state, item, count, reasons if position < MAX_EXPLAINED else None)
-            for position, (item, count) in enumerate(overdue_items)
-        ),
+        *_find_stalled_config_alerts(state, reasons),
+        *_find_stalled_work_alerts(state, reasons),
         *_find_starved_config_alerts(state, reasons),
         *_find_missing_program_alerts(state),
     )
@@ -69,8 +65,8 @@ def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
         yield NO_PROGRAM.build_alert(len(unrunnable), text, f": {reason}")
 
 
-def _list_overdue_items(state: State, reasons: SchedulingExplainer) -> list[tuple[Work, int]]:
-    """Return the oldest overdue item and the pending count of each work type without a job, longest wait first."""
+def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
+    """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.count_live_jobs_by_type()
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
@@ -84,7 +80,10 @@ def _list_overdue_items(state: State, reasons: SchedulingExplainer) -> list[tupl
             if item.ready_at_ms < oldest.ready_at_ms:
                 oldest_by_type[work_type] = item
     overdue = sorted(oldest_by_type.values(), key=lambda item: (item.ready_at_ms, item.seq))
-    return [(item, counts[item.spec.work_type]) for item in overdue]
+    return [
+        _build_stalled_work_alert(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
+        for n, item in enumerate(overdue)
+    ]
 
 
 STARVED = AlertKind("starved", "A config's work has waited for a long time while other configs run work of that type.")
@@ -137,23 +136,19 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
 
 STALLED = AlertKind(
     "stalled",
-    "For `timing.alarm_after_ms`, a config has made no progress although a suitable node is idle, or items of a work "
-    "type have waited and none is running.",
+    "For `timing.alarm_after_ms`, a config has made no progress for another reason than busy nodes, or items of a "
+    "work type have waited and none is running.",
 )
 
 
-def _find_stalled_config_alerts(
-    state: State, reasons: SchedulingExplainer, reported_items: set[str]
-) -> Iterator[Alarm]:
-    """Yield an alert with the obstacle of each stalled config, unless the alert of its item says the same."""
+def _find_stalled_config_alerts(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
+    """Yield an alert with the obstacle of each stalled config."""
     for key, config in state.configs().items():
         stall = find_stall(state, key, reasons) if config.enabled else None
-        if stall is None or stall[1].work in reported_items:
+        if stall is None:
             continue
         waited_ms, obstacle = stall
         cause = "; ".join(filter(None, (obstacle.cause, obstacle.remedy)))
-        if obstacle.wait is Wait.LEADER:
-            cause = "the leader has not queued its next step; check the leader's log"
         details = summarize_error(obstacle.error)
         if obstacle.wait in (Wait.WORK, Wait.NODE):
             details = reasons.explain_item(state.work[obstacle.work]).sentence

@@ -1,17 +1,21 @@
-"""Measures for how long a config has made no progress while it could have."""
+"""Measures for how long a config has made no progress, and why."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import islice
 
 from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.accounting.usage import has_run_long_enough
 from statemachine.jobs import hung_jobs
+from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import WorkStatus
+from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.gang_members import list_gang_members
 from statemachine.work.project_versions import describe_build_job_waits_for
@@ -21,73 +25,99 @@ _BRIEF_WAITS = frozenset({"backoff", "turn", "verdict"})
 
 
 def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[int, StageObstacle] | None:
-    """Return the time without progress and its obstacle, if that time is too long and a suitable node is idle."""
-    stages = [name for name in state.configs()[key].stages if name != "evaluation"]
-    cutoff_ms = state.now_ms - state.timing.alarm_after_ms
-    progress_ms = _find_latest_start_ms(state, key)
-    for at_ms in _iter_progress_times_ms(state, key, stages, explainer):
-        progress_ms = max(progress_ms, at_ms)
-        if progress_ms > cutoff_ms:
-            return None
+    """Return the time without progress and its obstacle, if that time is too long."""
     stage, obstacle = explainer.pipelines.find_origin_of_wait(key)
-    # An undecided gating match can continue indefinitely, so matches must not hide the fault of another stage.
-    if stage == "evaluation" or not obstacle.is_fault:
-        progress_ms = max([progress_ms, *_iter_progress_times_ms(state, key, ["evaluation"], explainer)])
-    if progress_ms > cutoff_ms or obstacle.wait is Wait.NOTHING:
+    times_ms = _iter_progress_times_ms(state, key, stage, obstacle, explainer.pipelines)
+    waited_ms = state.now_ms - max([_find_latest_start_ms(state, key), *times_ms])
+    if waited_ms < state.timing.alarm_after_ms or obstacle.wait is Wait.NOTHING:
         return None
-    item = state.work.get(obstacle.work)
-    if item and item.status is WorkStatus.PENDING and not _has_last_job_failed(state, key, item.spec.work_type):
-        codes = {reason.code for reason in explainer.explain_item(item).reasons}
-        if not codes or codes & _BRIEF_WAITS:
-            return None
-    has_idle_node = explainer.has_idle_node(key, "selfplay") or explainer.has_idle_node(key, stage)
-    return (state.now_ms - progress_ms, obstacle) if has_idle_node else None
+    if obstacle.wait is Wait.LEADER:
+        return waited_ms, replace(obstacle, cause="the leader has not queued the next step", remedy="check its log")
+    if obstacle.wait is not Wait.WORK:
+        return waited_ms, obstacle
+    item = state.work[obstacle.work]
+    if item.status is not WorkStatus.PENDING:
+        _, reason = _find_job_progress(state, state.jobs[item.job])
+        remedy = f"see `ringrift-node jobs show {item.work}`"
+        return waited_ms, replace(obstacle, cause=f"{obstacle.cause}, but {reason}", remedy=remedy)
+    return None if _waits_for_its_turn(state, key, item, stage, explainer) else (waited_ms, obstacle)
+
+
+def _waits_for_its_turn(state: State, key: str, item: Work, stage: str, explainer: SchedulingExplainer) -> bool:
+    """Return whether a queued item leaves no node idle. Other obstacles remain however busy the nodes are."""
+    if explainer.is_item_blocked(item):
+        return not explainer.has_idle_node(key, "selfplay") and not explainer.has_idle_node(key, stage)
+    codes = {reason.code for reason in explainer.explain_item(item).reasons}
+    if not codes or codes & _BRIEF_WAITS:
+        return not _has_stage_failed(state, key, item.spec.work_type)
+    # A user's item of any type can hold the unique name of training.
+    is_stage = item.spec.work_type in state.configs()[key].stages
+    return not explainer.has_idle_node(key, item.spec.work_type if is_stage else stage)
 
 
 def _find_latest_start_ms(state: State, key: str) -> int:
-    """Return when a config was last created, changed or resumed, or received games."""
+    """Return when a config was last created, changed or resumed."""
     parent = state.index.root_config(key)
     control, branch = state.config_controls.get(parent), state.branches.get(key)
-    newest_files = islice(reversed(state.index.artifacts.get(("games", key), ())), 1)
     return max(
         state.settings[f"config/{parent}"].at_ms,
         state.cluster.resumed_at_ms or 0,
         control.resumed_at_ms if control else 0,
         branch.started_at_ms if branch else 0,
-        *(state.artifacts[digest].created_at_ms for _, digest in newest_files),
     )
 
 
-def _iter_progress_times_ms(state: State, key: str, stages: list[str], explainer: SchedulingExplainer) -> Iterator[int]:
-    yield from (row.last_progress_ms for row in state.index.usage.get(key, {}).values() if row.work_type in stages)
-    for stage in stages:
-        for item in explainer.pipelines.iter_live_items(key, stage):
-            yield _find_job_progress_ms(state, state.jobs[item.job])
+def _iter_progress_times_ms(
+    state: State, key: str, awaited_stage: str, obstacle: StageObstacle, pipelines: PipelineInspector
+) -> Iterator[int]:
+    """Yield the last progress of each stage."""
+    item = state.work.get(obstacle.work)
+    own_stage = item.spec.work_type if item else awaited_stage
+    failures = state.index.open_failures.get((own_stage, key), ()) if item else ()
+    # Each retry of failed training lets self-play continue for a while, which must not end the alert.
+    failed_at_ms = next((at_ms for at_ms, name in failures if is_pipeline_item(state.work[name])), state.now_ms)
+    for stage in state.configs()[key].stages:
+        # An undecided gating match can continue indefinitely.
+        if stage == "evaluation" != own_stage and obstacle.is_fault:
+            continue
+        times_ms = [row.last_progress_ms for row in state.index.usage.get(key, {}).values() if row.work_type == stage]
+        for live_item in pipelines.iter_live_items(key, stage):
+            at_ms, _ = _find_job_progress(state, state.jobs[live_item.job])
+            times_ms.append(at_ms)
+            if at_ms == state.now_ms:
+                break
+        if stage == "selfplay":
+            newest_files = islice(reversed(state.index.artifacts.get(("games", key), ())), 1)
+            times_ms += [state.artifacts[digest].created_at_ms for _, digest in newest_files]
+        progress_ms = max(times_ms, default=0)
+        yield progress_ms if stage == own_stage else min(progress_ms, failed_at_ms)
 
 
-def _has_last_job_failed(state: State, key: str, stage: str) -> bool:
+def _has_stage_failed(state: State, key: str, stage: str) -> bool:
+    """Return whether a stage has an open failure, or its last job has ended without progress."""
     rows = (row for row in state.index.usage.get(key, {}).values() if row.work_type == stage)
     latest = max(rows, key=lambda row: row.at_ms, default=None)
-    return latest is not None and latest.last_progress_ms < latest.at_ms
+    return (stage, key) in state.index.open_failures or (latest is not None and latest.last_progress_ms < latest.at_ms)
 
 
-def _find_job_progress_ms(state: State, job: Job) -> int:
-    """Return the last time at which a live job was advancing, or 0."""
+def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
+    """Return the last time at which a live job was advancing, or 0, and why the job does not count since."""
     for member in list_gang_members(state.jobs, job):
         if is_job_on_unreachable_node(state, member):
-            return state.peers[member.peer].heard_at_ms
+            return state.peers[member.peer].heard_at_ms, "its node is unreachable"
     if describe_build_job_waits_for(state, job):
-        return state.now_ms
+        return state.now_ms, "waits for a build"
     if not job.started_at_ms and job.input_transfer:
-        return job.input_transfer.at_ms
-    if _has_last_job_failed(state, job.config, job.work_type) and not has_run_long_enough(job, state.now_ms):
-        return 0  # Another attempt does not end the alert.
+        return job.input_transfer.at_ms, "its input is not arriving"
+    if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, state.now_ms):
+        return 0, "earlier attempts have failed"
     if not job.started_at_ms:
-        return job.granted_at_ms
+        return job.granted_at_ms, "has not started"
     # Programs report at their own intervals, or never, so only an unusually long silence shows that a job is stuck.
     history = state.paces.get(hung_jobs.build_progress_history_key(job.work_type, job.config))
     silences_ms = history.silences_ms if history else ()
-    is_pace_known = any(job.counts.values()) or len(silences_ms) >= hung_jobs.MIN_GAP_SAMPLES
-    max_silence_ms = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
-    is_stuck = is_pace_known and state.now_ms - job.progress_at_ms > max_silence_ms
-    return job.progress_at_ms if is_stuck else state.now_ms
+    max_silence_ms: float = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
+    if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:
+        max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms) if any(job.counts.values()) else math.inf
+    is_stuck = state.now_ms - job.progress_at_ms > max_silence_ms
+    return job.progress_at_ms if is_stuck else state.now_ms, "has been silent for unusually long"

@@ -26,6 +26,8 @@ from ringrift_cluster.controllers.training.manual_promotions import list_withhel
 from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.bottlenecks import MAX_TRAINING_WAIT_MS
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.protocol.overview import ConfigOverview, Overview
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.commands import Command
@@ -392,6 +394,17 @@ def test_failed_selfplay(operator: Operator) -> None:
 # --- Lost nodes and files ---------------------------------------------------------------------------------------------
 
 
+@follows(find_stall=1)
+def test_a_stuck_job_can_be_inspected(new_config: Operator) -> None:
+    fleet = new_config.fleet
+    new_config.run("settings change timing alarm_after_ms=5000")
+    job = run_until_job(fleet, "initial-")
+    for _ in range(10):
+        fleet.send_heartbeats()
+    _, obstacle = find_stall(fleet.state, KEY, SchedulingExplainer(fleet.state))
+    assert job.peer in new_config.follow(obstacle.remedy)
+
+
 @follows(_describe_open_item=1)
 def test_a_job_on_a_dead_node(operator: Operator) -> None:
     fleet = operator.fleet
@@ -612,6 +625,7 @@ ADVICE_MARKERS = (
     "StageObstacle(",
     "TrainingWaitReason(",
     " Bottleneck(",
+    "def find_stall",
     "def describe_withheld_promotion",
     "def suggest_game_files_to_remove",
     "def advise_on_unavailable_input",

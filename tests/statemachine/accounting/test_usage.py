@@ -33,6 +33,15 @@ def test_jobs_count_their_time_whether_they_succeed_or_fail():
     assert 2.9 * MINUTE < row.recent_ms < row.total_ms, "the first job has begun to fade"
 
 
+def test_a_failed_job_is_progress_only_if_it_outlasts_the_last_permanent_failure():
+    cluster = given(join_node("a"))
+    for name, minutes, is_progress in (("crash", 0, False), ("late", 2, True), ("same", 2, False), ("later", 4, True)):
+        cluster.apply_steps(add_work(name, max_attempts=1), assign_work(name, "a"), start_job(name))
+        cluster.advance_time(minutes * MINUTE + 1, beating=("a",)).apply_steps(fail_job(name))
+        (row,) = cluster.state.usage.values()
+        assert (row.last_progress_ms == cluster.now_ms) is is_progress, name
+
+
 def test_jobs_that_share_a_gpu_share_its_time():
     cluster = given(join_node("a", gpus=1))
     for name in ("one", "two"):

@@ -48,7 +48,8 @@ class TrainingView:
         if not can_redraw(sys.stderr) and time.monotonic() >= self._next_line_s:
             self._next_line_s = time.monotonic() + PROGRESS_LINE_INTERVAL_S
             for row in rows:
-                print_timed_line(f"{format_summary(row)}; {row.activity}")
+                action = f"; {row.required_action}" if row.required_action else ""
+                print_timed_line(f"{format_summary(row)}; {row.activity}{action}")
 
     def _print_events(self) -> None:
         # All kinds are read, because the position in a filtered list would fall behind the retained events.

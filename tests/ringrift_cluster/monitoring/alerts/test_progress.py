@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.compat.cli_names import setting_display_name
 from ringrift_cluster.controllers.training import train
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics import node_survey
@@ -19,7 +20,6 @@ from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.jobs import ReportJob
-from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
@@ -81,8 +81,8 @@ def test_a_disabled_controller_is_named_after_five_minutes(fleet: Fleet, control
     fleet.apply(change_setting(name, Controller(enabled=False)))
     assert run_for(fleet, 5) == {""}
     run_for(fleet, 3)
-    assert name in find_alert(fleet).headline
-    assert name in describe_config(fleet, CONFIG).detail
+    assert setting_display_name(name) in find_alert(fleet).headline
+    assert setting_display_name(name) in describe_config(fleet, CONFIG).detail
     fleet.apply(change_setting(name, Controller()))
     run_until_job(fleet, "training-")
     assert find_alert(fleet) is None
@@ -118,7 +118,15 @@ def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:
 def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
     start_training(fleet)
     assert run_for(fleet, 9, lambda job: report_steps(fleet, job, fleet.state.now_ms, 10**9)) == {""}
-    assert run_for(fleet, 6) == {"", "work"}
+    assert run_for(fleet, 14) == {""}, "no earlier job shows how long this program may be silent"
+    assert run_for(fleet, 2) == {"", "work"}
+
+
+def test_a_job_is_stuck_sooner_if_earlier_jobs_show_its_pace(fleet: Fleet) -> None:
+    for _ in range(3):
+        fleet.finish_job(start_training(fleet))
+    start_training(fleet)
+    assert run_for(fleet, 12) == {"", "work"}
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
@@ -133,23 +141,45 @@ def test_a_long_job_without_reports_is_progress_even_if_it_must_be_retried(fleet
     assert run_for(fleet, 1) == {""}
 
 
-def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_webhook() -> None:
-    # With independent stages, each new item lets self-play continue, which is progress.
-    fleet = build_fleet_with_one_config(CONFIG, "lockstep", slots=4)
-
+@pytest.mark.parametrize("crash_after_ms", [0, 70_000])
+def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_webhook(
+    fleet: Fleet, crash_after_ms: int
+) -> None:
     def crash(job: Job) -> None:
-        fail_job(fleet, job, "secret")
+        fleet.apply(ReportJob(job.job, job.fence, "running"))
+        if fleet.state.now_ms - job.granted_at_ms >= crash_after_ms:
+            fail_job(fleet, job, "secret")
 
-    run_for(fleet, 8, crash)
+    run_for(fleet, 8 + 3 * crash_after_ms // 60_000, crash)
     alert = find_alert(fleet)
     assert ("secret" in alert.headline, "secret" in alert.sentence) == (False, True)
-    assert run_for(fleet, 8, crash) == {"retry", "work"}
-
-
-def test_there_is_no_alert_without_an_idle_node(fleet: Fleet) -> None:
-    stall_training(fleet)
-    fleet.apply(*(DrainPeer(name, True) for name in fleet.names))
+    assert run_for(fleet, 10, crash) == {"retry", "work"}
+    fleet.finish_job(start_training(fleet))
     assert find_alert(fleet) is None
+
+
+def test_other_work_on_all_nodes_neither_ends_the_alert_nor_hides_the_obstacle(fleet: Fleet) -> None:
+    stall_training(fleet)
+    template = fleet.state.configs()[CONFIG].initial.template
+    fleet.apply(*(AddWork(f"report-{number}", "report", template=template) for number in range(9)))
+    fleet.run_policies()
+    explainer = SchedulingExplainer(fleet.state)
+    assert not explainer.has_idle_node(CONFIG, "selfplay")
+    assert find_alert(fleet).reasons[0].detail in explainer.explain_node(fleet.state.peers["node-0"]).sentence
+
+
+@pytest.mark.parametrize(("cpu_slots", "is_stalled"), [(8, False), (9, True)])
+def test_training_may_wait_for_a_busy_node_but_not_for_a_missing_one(
+    fleet: Fleet, cpu_slots: int, is_stalled: bool
+) -> None:
+    fleet.join("large", replace(fleet.state.peers["node-0"].facts, cpu_slots=8))
+    config = fleet.state.stored_configs[CONFIG]
+    stage = replace(config.training.stage, needs=Needs(cpu_slots=cpu_slots))
+    fleet.apply(change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, stage=stage))))
+    fleet.apply(AddWork("training-other", "training", template=config.initial.template, needs=Needs(cpu_slots=8)))
+    start_training(fleet)
+    assert ("work" in run_for(fleet, 9)) is is_stalled
+    assert SchedulingExplainer(fleet.state).pipelines.list_first_queued_items(CONFIG, "training")
 
 
 @pytest.mark.parametrize(
