@@ -35,7 +35,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import ReleaseJob, ReportJob
 from statemachine.commands.peers import LeavePeer
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.feature_levels import INDEPENDENT_STAGES, MANUAL_PROMOTIONS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, INDEPENDENT_STAGES, MANUAL_PROMOTIONS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK, WorkStatus
@@ -80,7 +80,7 @@ class FleetReplica(MemoryReplica):
     """Gives the API the state machine and the clock of a simulated fleet."""
 
     def __init__(self, fleet: Fleet) -> None:
-        super().__init__("node-0", ("node-0",), level=0)
+        super().__init__("node-0", ("node-0",), level=BASE_LEVEL)
         self.machine = fleet.machine
         self._fleet = fleet
 

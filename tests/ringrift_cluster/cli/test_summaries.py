@@ -81,6 +81,7 @@ def test_departed_ephemeral_nodes_do_not_hide_a_dead_node(cli: Any, voter: FakeV
     voter.override_status(voters=(VOTER,), voters_heard=(VOTER,))
     nodes = build_nodes()
     voter.adopt(build_state(peers=[node for node in nodes[:10] if node.peer != DEAD_NODE]))
+    cli("configs", "pause", CONFIG)  # No controller runs here, so the config would be stalled.
     cli("status", "--check")
     voter.adopt(build_state(peers=nodes))
     assert f"why {DEAD_NODE}" in cli("status", "--check", code=1)

@@ -432,7 +432,7 @@ REVERTS = {
     "long-job-counts-as-stall": Revert(
         Rule.STALLS,
         stops.train_beside_idle_node,
-        {"ringrift_cluster.monitoring.alerts.progress._find_job_progress_ms": lambda state, job: job.granted_at_ms},
+        {"ringrift_cluster.monitoring.alerts.progress._find_job_progress": lambda state, job: (job.granted_at_ms, "")},
     ),
     "gate-ignores-manual-promotions": Revert(
         Rule.PROMOTIONS,

@@ -152,10 +152,10 @@ def test_the_advice_for_a_low_game_limit_changes_the_limit_in_effect(cli, state,
         StartBranches((BranchSpec("othello.own", "othello", "own", changes={"gate.cap_games": "4"}, anew=True),)),
     )
     warning = build_low_gating_game_limit_warning(state, key, state.config(key))
-    words = warning.split("`")[1].replace("=N", "=500").split()
+    words = warning.split("`")[-2].replace("=N", "=500").replace("NEW_NAME", "again").split()
     if key == "othello.own":
         # A branch that changes the stage `initial` can start without a champion.
-        cli("branch", "start", "othello", "again", *words, "initial.priority=1")
+        cli(*words[1:], "initial.priority=1")
         key = "othello.again"
     else:
         assert words[1:3] == ["configs", "set"]

@@ -90,6 +90,8 @@ class StallOracle:
 
     def _describe_progress(self, alert: Alarm) -> str:
         state = self._world.state
+        if any(config == alert.config for _, config in state.index.open_failures):
+            return ""  # After a permanent failure, neither its retries nor the other stages count as progress.
         if self._world.now_ms - self._delivered_at_ms.get(alert.config, -STALL_MS) < STALL_MS:
             return "a job has just delivered its result"
         jobs = [job for job in self._list_running_jobs() if job.config == alert.config]
@@ -113,5 +115,5 @@ class StallOracle:
 
 
 def _reports_stall(alert: Alarm, key: str) -> bool:
-    """The alert of a work type replaces that of a config if it explains one of the config's items."""
+    """The alert of a work type is enough if it explains one of the config's items."""
     return alert.kind == "stalled" and (alert.config == key if alert.config else f"{key}-" in alert.sentence)
