@@ -28,7 +28,7 @@ AlertSource = Callable[[State], Iterable[Alarm]]
 def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource] = ()) -> tuple[Alarm, ...]:
     """Return the alerts that depend only on the cluster state, and may be cached."""
     return (
-        *_run_scheduler_query(find_late_work_alerts, state, ()),
+        *(_run_scheduler_query(find_late_work_alerts, state) or ()),
         *find_failed_start_alerts(state),
         *current.find_state_alerts(state),
         *(alert for source in extension_sources for alert in source(state)),
@@ -37,13 +37,13 @@ def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource]
     )
 
 
-def _run_scheduler_query(query: Callable[[State], T], state: State, default: T) -> T:
+def _run_scheduler_query(query: Callable[[State], T], state: State) -> T | None:
     """Run a query that plans a scheduling pass. A crashing scheduler must not hide its own alert, `task_failing`."""
     try:
         return query(state)
     except Exception:
         log.exception("event=task_failed task=alerts")
-        return default
+        return None
 
 
 def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: Mapping[str, str]) -> Iterator[Alarm]:
@@ -89,5 +89,5 @@ class AlertSummaryCache:
         return self._cache.get(state, "", lambda: self._build_summary(state))
 
     def _build_summary(self, state: State) -> AlertSummary:
-        stalled = _run_scheduler_query(lambda state: SchedulingExplainer(state).explain_stalled_queue(), state, None)
+        stalled = _run_scheduler_query(lambda state: SchedulingExplainer(state).explain_stalled_queue(), state)
         return AlertSummary(stalled, collect_active_alerts(state, self._extension_sources))
