@@ -6,6 +6,7 @@ import { branchesLink } from "./branch_groups.js";
 import { cardWidth } from "./cards.js";
 import { explainPeriodMarks } from "./champions.js";
 import { championLine, describeGain, eloChart, eloSparkline, selectTimeRange } from "./elo_chart.js";
+import { withJobLinks } from "./job_names.js";
 import { STAGE_TITLES, bottleneckNote, configBadge, findProblem, stageBadge, stageList } from "./pipeline.js";
 import { hasScope, store } from "./polling.js";
 import { recentGame } from "./recent_game.js";
@@ -71,7 +72,9 @@ export function configTable(entries) {
       [link("config", row.config), h("span", { class: "dim" }, join([row.champion, pluralize(row.games, "game")]))],
       history.champion ? formatRating(history.champion) : "–", history.gain ? signed(history.gain) : "–",
       eloSparkline(lines[index].points, range, `Elo of ${row.config}`), ...[0, 1, 2].map((position) => stageCell(row.stages[position])),
-    ]), [1, 2])));
+    ]), [1, 2])),
+    entries.filter(({ row }) => row.required_action).map(({ row }) =>
+      h("p", { key: row.config, class: "required-action" }, link("config", row.config), ": ", withJobLinks(row.required_action))));
 }
 
 /** Render the configs without training, which have no champions to chart. */

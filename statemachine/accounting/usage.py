@@ -75,14 +75,13 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0, *, has_result: bool = F
 def has_run_long_enough(state: State, job: Job, now_ms: int) -> bool:
     """Return whether a job counts as progress even if it fails.
 
-    The job must outlast a crash on starting, and the last attempt of an item whose permanent failure is still open.
+    The job must outlast a crash on starting, and every attempt of the last item whose permanent failure is still open.
     """
     min_run_ms = MIN_PROGRESS_MS
     for _, name in islice(reversed(state.index.open_failures.get((job.work_type, job.config), ())), 1):
-        failed_job = state.jobs.get(f"{name}.{state.work[name].grants}")
-        min_run_ms += (
-            failed_job.finished_at_ms - failed_job.started_at_ms if failed_job and failed_job.started_at_ms else 0
-        )
+        attempts = (state.jobs.get(f"{name}.{number + 1}") for number in range(state.work[name].grants))
+        run_times_ms = (row.finished_at_ms - row.started_at_ms for row in attempts if row and row.started_at_ms)
+        min_run_ms += max(run_times_ms, default=0)
     return 0 < job.started_at_ms <= now_ms - min_run_ms
 
 

@@ -15,7 +15,7 @@ from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.base import Outcome
 
 #: The kinds of alerts that failed jobs can cause and that last as long as their condition.
-CONDITION_KINDS = ("failed_tests", "nodes_failing_tests", "jobs_not_starting", "no_program")
+CONDITION_KINDS = ("failed_tests", "nodes_failing_tests", "jobs_not_starting", "no_program", "stalled")
 
 
 def dismiss_failures(

@@ -44,9 +44,9 @@ def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[
 
 
 def _waits_for_its_turn(state: State, key: str, item: Work, stage: str, explainer: SchedulingExplainer) -> bool:
-    """Return whether a queued item leaves no node idle. Other obstacles remain however busy the nodes are."""
-    if explainer.is_item_blocked(item):
-        return not explainer.has_idle_node(key, "selfplay") and not explainer.has_idle_node(key, stage)
+    """Return whether a queued item only waits for busy nodes. Other obstacles remain however busy the nodes are."""
+    if explainer.is_item_blocked(item) or (item.spec.work_type, key) in state.index.open_failures:
+        return False
     codes = {reason.code for reason in explainer.explain_item(item).reasons}
     if not codes or codes & _BRIEF_WAITS:
         return not _has_stage_failed(state, key, item.spec.work_type)
@@ -109,15 +109,20 @@ def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
         return state.now_ms, "waits for a build"
     if not job.started_at_ms and job.input_transfer:
         return job.input_transfer.at_ms, "its input is not arriving"
-    if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, state.now_ms):
+    progress_ms, reason = job.granted_at_ms, "has not started"
+    if job.started_at_ms:
+        progress_ms = job.progress_at_ms if _is_unusually_silent(state, job) else state.now_ms
+        reason = "has been silent for unusually long"
+    if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, progress_ms):
         return 0, "earlier attempts have failed"
-    if not job.started_at_ms:
-        return job.granted_at_ms, "has not started"
-    # Programs report at their own intervals, or never, so only an unusually long silence shows that a job is stuck.
+    return progress_ms, reason
+
+
+def _is_unusually_silent(state: State, job: Job) -> bool:
+    """Programs report at their own intervals, or never, so a fixed limit cannot show that a job is stuck."""
     history = state.paces.get(hung_jobs.build_progress_history_key(job.work_type, job.config))
     silences_ms = history.silences_ms if history else ()
     max_silence_ms: float = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
     if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:
         max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms) if any(job.counts.values()) else math.inf
-    is_stuck = state.now_ms - job.progress_at_ms > max_silence_ms
-    return job.progress_at_ms if is_stuck else state.now_ms, "has been silent for unusually long"
+    return state.now_ms - job.progress_at_ms > max_silence_ms

@@ -19,8 +19,8 @@ from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
 from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
-from statemachine.commands.jobs import ReportJob
-from statemachine.commands.work import AddWork
+from statemachine.commands.jobs import ReportJob, StopJob
+from statemachine.commands.work import AddWork, CancelWork
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.settings import Controller
@@ -36,6 +36,7 @@ from tests.support.stage_states import (
 from tests.support.state_machine import change_setting
 
 CONFIG = "connect4_2p"
+OTHER_ITEMS = [f"report-{number}" for number in range(9)]
 STEP_MS = 10_000
 #: A log entry advances the cluster clock by at most this time.
 TICK_MS = 2_000
@@ -58,7 +59,8 @@ def run_for(fleet: Fleet, minutes: int, handle_training: Callable[[Job], object]
         alert = find_alert(fleet)
         waits.add(alert.reasons[0].code if alert else "")
         for job in fleet.list_live_jobs():
-            (handle_training if job.work_type == "training" else fleet.finish_job)(job)
+            if job.config:
+                (handle_training if job.work_type == "training" else fleet.finish_job)(job)
         for _ in range(STEP_MS // TICK_MS):
             fleet.send_heartbeats(TICK_MS)
     return waits
@@ -68,6 +70,13 @@ def start_training(fleet: Fleet) -> Job:
     job = run_until_job(fleet, "training-")
     fleet.apply(ReportJob(job.job, job.fence, "running"))
     return job
+
+
+def occupy_all_slots(fleet: Fleet) -> None:
+    template = fleet.state.configs()[CONFIG].initial.template
+    fleet.apply(*(AddWork(name, "report", template=template) for name in OTHER_ITEMS))
+    fleet.run_policies()
+    fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in fleet.list_live_jobs()))
 
 
 def stall_training(fleet: Fleet) -> None:
@@ -125,8 +134,13 @@ def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
 def test_a_job_is_stuck_sooner_if_earlier_jobs_show_its_pace(fleet: Fleet) -> None:
     for _ in range(3):
         fleet.finish_job(start_training(fleet))
-    start_training(fleet)
+    job = start_training(fleet)
     assert run_for(fleet, 12) == {"", "work"}
+
+    fleet.apply(StopJob(job.job, job.fence, "no progress", "hung"))
+    fail_job(fleet, job, "stopped", "stopped")
+    start_training(fleet)
+    assert run_for(fleet, 3) == {"work"}, "the retry hangs too"
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
@@ -141,28 +155,32 @@ def test_a_long_job_without_reports_is_progress_even_if_it_must_be_retried(fleet
     assert run_for(fleet, 1) == {""}
 
 
-@pytest.mark.parametrize("crash_after_ms", [0, 70_000])
+@pytest.mark.parametrize("run_times_s", [(0, 0, 0), (70, 150, 10)])
 def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_webhook(
-    fleet: Fleet, crash_after_ms: int
+    fleet: Fleet, run_times_s: tuple[int, ...]
 ) -> None:
     def crash(job: Job) -> None:
         fleet.apply(ReportJob(job.job, job.fence, "running"))
-        if fleet.state.now_ms - job.granted_at_ms >= crash_after_ms:
+        if fleet.state.now_ms - job.granted_at_ms >= 1_000 * run_times_s[fleet.state.work[job.work].attempts - 1]:
             fail_job(fleet, job, "secret")
 
-    run_for(fleet, 8 + 3 * crash_after_ms // 60_000, crash)
+    run_for(fleet, 8 + sum(run_times_s) // 60, crash)
     alert = find_alert(fleet)
     assert ("secret" in alert.headline, "secret" in alert.sentence) == (False, True)
-    assert run_for(fleet, 10, crash) == {"retry", "work"}
+    assert run_for(fleet, 12, crash) == {"retry", "work"}
+
+    occupy_all_slots(fleet)
+    assert run_for(fleet, 11, crash) == {"retry", "work"}
+    fleet.apply(*(CancelWork(name) for name in OTHER_ITEMS))
+    for job in fleet.list_live_jobs():
+        fail_job(fleet, job, "stopped", "stopped")
     fleet.finish_job(start_training(fleet))
     assert find_alert(fleet) is None
 
 
 def test_other_work_on_all_nodes_neither_ends_the_alert_nor_hides_the_obstacle(fleet: Fleet) -> None:
     stall_training(fleet)
-    template = fleet.state.configs()[CONFIG].initial.template
-    fleet.apply(*(AddWork(f"report-{number}", "report", template=template) for number in range(9)))
-    fleet.run_policies()
+    occupy_all_slots(fleet)
     explainer = SchedulingExplainer(fleet.state)
     assert not explainer.has_idle_node(CONFIG, "selfplay")
     assert find_alert(fleet).reasons[0].detail in explainer.explain_node(fleet.state.peers["node-0"]).sentence
@@ -179,6 +197,8 @@ def test_training_may_wait_for_a_busy_node_but_not_for_a_missing_one(
     fleet.apply(AddWork("training-other", "training", template=config.initial.template, needs=Needs(cpu_slots=8)))
     start_training(fleet)
     assert ("work" in run_for(fleet, 9)) is is_stalled
+    occupy_all_slots(fleet)
+    assert bool(find_alert(fleet)) is is_stalled
     assert SchedulingExplainer(fleet.state).pipelines.list_first_queued_items(CONFIG, "training")
 
 
