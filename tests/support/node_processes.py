@@ -150,8 +150,8 @@ class NodeProcess:
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(timeout_s * TIMEOUT_SCALE)
 
-    def get(self, path: str) -> Any:
-        answer = httpx.get(f"{self.url}{path}", headers=self.headers, timeout=5.0, verify=self._verify)
+    def get(self, path: str, timeout_s: float = 5.0) -> Any:
+        answer = httpx.get(f"{self.url}{path}", headers=self.headers, timeout=timeout_s, verify=self._verify)
         answer.raise_for_status()
         return answer.json()
 

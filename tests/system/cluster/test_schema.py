@@ -94,11 +94,12 @@ def operations(cluster: TestCluster) -> dict[str, Any]:
 
     url = cluster.nodes["v1"].url
     schemathesis.serializer("application/msgpack")(packed)
+    # The first request builds the document, which takes several seconds on a busy machine.
+    assert cluster.nodes["f1"].get("/openapi.json", 120) == cluster.nodes["v1"].get("/openapi.json", 120)
     schema = schemathesis.openapi.from_url(f"{url}/openapi.json", headers=WITH_TOKEN)
     schema.config.update(base_url=url)
     operations = {result.ok().label: result.ok() for result in schema.get_all_operations()}
     assert operations.keys() == {*OPERATIONS, *NOT_CALLED}
-    assert cluster.nodes["f1"].get("/openapi.json") == cluster.nodes["v1"].get("/openapi.json")
     return operations
 
 

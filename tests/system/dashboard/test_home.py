@@ -11,7 +11,9 @@ import pytest
 from msgspec import structs
 
 from ringrift_cluster.api.app import create_app
+from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from statemachine.commands.peers import DrainPeer
+from statemachine.settings import Controller
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, KEY, GrowingFleet
@@ -170,6 +172,18 @@ def test_the_failing_config_comes_first(page: Page, url: str, fleet: Fleet, coun
     page.wait_for(f"#needs + {CARD}")
     assert page.count(".config-card, #other-configs tbody tr") == count
     assert page.count("[data-stage] .badge, #other-configs .badge") == 3 * count
+    assert find_violations(page) == []
+
+
+@pytest.mark.parametrize("other_count", [0, 8])
+def test_a_manual_promotion_is_shown_with_its_command(page: Page, url: str, fleet: Fleet, other_count: int) -> None:
+    fleet.apply(change_setting("controller/promotion", Controller(enabled=False)))
+    while not list_withheld_candidates(fleet.state, CONFIG):
+        fleet.run_round()
+    config = fleet.state.configs()[CONFIG]
+    fleet.apply(*(change_setting(f"config/a{number}", config) for number in range(other_count)))
+    page.open(url)
+    page.wait_for_text(f"models promote {CONFIG}", "#other-configs" if other_count else CARD)
     assert find_violations(page) == []
 
 
