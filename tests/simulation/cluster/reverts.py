@@ -227,7 +227,7 @@ REVERTS = {
         },
     ),
     "stuck-node-is-chosen": Revert(
-        Rule.PROGRESS,
+        Rule.STALLS,
         nodes.train_beside_hanging_node,
         {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER},
     ),
