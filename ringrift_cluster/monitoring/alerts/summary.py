@@ -41,7 +41,7 @@ def _run_scheduler_query(query: Callable[[State], T], state: State) -> T | None:
     """Run a query that plans a scheduling pass. A crashing scheduler must not hide its own alert, `task_failing`."""
     try:
         return query(state)
-    except Exception:
+    except Exception:  # The traceback is logged, and the remaining alerts must still reach their consumers.
         log.exception("event=task_failed task=alerts")
         return None
 
