@@ -52,6 +52,9 @@ def list_nodes_to_replicate_checkpoint_to(state: State, digest: str) -> list[Pee
     origin_address = origin.address if origin else ""
     nodes = list_permanent_nodes_to_upload_to(state, digest)
     targets = [peer for peer in nodes if peer.address != origin_address and not peer.facts.not_ready]
+    if count_copies(artifact, {peer.peer for peer in targets if peer.draining}):
+        # A drained node may be retired soon, so its copy suffices only while there is no other choice.
+        targets = [peer for peer in targets if not peer.draining]
     return [] if count_copies(artifact, {peer.peer for peer in targets}) else targets
 
 

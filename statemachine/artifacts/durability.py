@@ -33,6 +33,14 @@ def leaving_nodes(state: State) -> set[str]:
     }
 
 
+def is_permanent_node(state: State, peer: Peer) -> bool:
+    """Return False for an SSH host, and for a node that is ephemeral, preempted or rented by the autoscaler."""
+    if peer.ephemeral or peer.role == SSH or get_not_ready_code(peer) is NotReadyCode.PREEMPTED:
+        return False
+    machine = state.machines().get(peer.peer)
+    return machine is None or machine.rented is None
+
+
 def designated_storage_nodes(state: State) -> list[Peer]:
     """Return the nodes with the storage label, or the voters if there are none, whatever their status."""
     names = state.index.labelled.get(state.artifact_rules.storage_label) or state.index.voter_peers
@@ -71,7 +79,7 @@ class Durability:
         self.permanent_storage = {peer.peer for peer in designated if not peer.ephemeral} | self.object_stores
         self._possible_copies = len(designated) + len(state.index.store_nodes)
 
-    # These three scan all nodes, which the alerts of a status request must not do.
+    # These properties scan all nodes, which the alerts of a status request must not do.
 
     @cached_property
     def leaving(self) -> set[str]:
@@ -87,6 +95,18 @@ class Durability:
     def remaining(self) -> set[str]:
         """The holders that are known to exist, and will stay."""
         return {peer.peer for peer in self.remaining_nodes} | self.object_stores
+
+    @cached_property
+    def permanent_nodes(self) -> list[Peer]:
+        """The nodes whose disks are expected to last, whatever their status, in the order of their names."""
+        peers = self._state.peers
+        return [peers[name] for name in sorted(peers) if is_permanent_node(self._state, peers[name])]
+
+    @cached_property
+    def drained_nodes(self) -> list[Peer]:
+        """The live permanent nodes that are drained. They are the last choice for a file that needs a copy."""
+        peers = (self._state.peers[name] for name in sorted(self._state.index.draining_or_dead))
+        return [peer for peer in peers if peer.status is PeerStatus.ALIVE and is_permanent_node(self._state, peer)]
 
     def count_required_copies(self, kind: str) -> int:
         """Return the configured copies of a kind of file, as far as the cluster has storage nodes and object stores."""

@@ -55,12 +55,18 @@ def find_last_copy_digests(state: State, node: str) -> set[str]:
 
 
 def list_permanent_nodes_to_upload_to(state: State, digest: str) -> list[Peer]:
-    """Return the nodes to which a node uploads a file that must outlast it, best first: storage nodes, then voters."""
+    """Return the nodes to which a node uploads a file that must outlast it, best first.
+
+    Storage nodes come before voters, and drained nodes come last.
+    """
     label = state.artifact_rules.storage_label
-    nodes = (peer for peer in Durability(state).remaining_nodes if label in peer.facts.labels or peer.role == "voter")
+    durability = Durability(state)
+    live_nodes = durability.remaining_nodes + durability.drained_nodes
+    nodes = (peer for peer in live_nodes if label in peer.facts.labels or peer.role == "voter")
     return sorted(
         (peer for peer in nodes if peer.address),
         key=lambda peer: (
+            peer.draining,
             bool(peer.facts.not_ready),
             label not in peer.facts.labels,
             crc32(f"{digest} {peer.peer}".encode()),
