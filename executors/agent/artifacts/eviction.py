@@ -121,8 +121,10 @@ class ArtifactInventory:
         await store.run_in_disk_pool(store.blobs.measure_used_bytes)
         self.listed_at_ms = self._clock.wall_ms()
         missing = sorted(digests.held - stored)
-        # A fetch reports its file itself, once the file's name is durable.
-        unregistered = sorted(d for d in (stored & digests.known) - digests.held if d not in store.blobs.fetching)
+        unregistered = sorted((stored & digests.known) - digests.held)
+        for fetch_lock in filter(None, map(store.blobs.fetching.get, unregistered)):
+            async with fetch_lock:
+                pass  # The name of a file is durable only when its fetch has ended.
         commands: list[Command] = [DropHolder(digest, store.peer) for digest in missing]
         # After a lost response or a crash, this node may store files that the cluster does not know it has.
         commands += [AddHolder(digest, store.peer) for digest in unregistered]

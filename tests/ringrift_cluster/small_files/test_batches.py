@@ -19,6 +19,7 @@ from statemachine.commands.artifacts import AddHolder
 from statemachine.queries import resolve_input
 from tests.ringrift_cluster.small_files.conftest import create_files
 from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSite
+from tests.support.waiting import wait_until_async
 
 
 async def fetch(node: StorageNode, digests: Sequence[str]) -> set[str]:
@@ -100,13 +101,17 @@ async def test_a_batch_is_synced_before_it_is_reported(site: StorageSite, monkey
     assert reader.blobs.root.stat().st_ino in synced
 
 
-async def test_a_listing_does_not_report_a_file_whose_fetch_has_not_ended(site: StorageSite) -> None:
+async def test_a_listing_reports_a_file_as_soon_as_its_fetch_has_ended(site: StorageSite) -> None:
+    """A fetch that finds its file in the store, as after a crash, does not report the file."""
     holder, reader = site.node("holder"), site.node("reader")
     digest = holder.create_artifact(b"games")
     async with reader.blobs.fetching.setdefault(digest, asyncio.Lock()):
         reader.blobs.add(b"games")
-        await reader.storage.inventory.reconcile()
-    assert site.artifact_row(digest).holders == ("holder",)
+        listing = asyncio.create_task(reader.storage.inventory.reconcile())
+        await wait_until_async(lambda: reader.storage.inventory.listed_at_ms)
+        assert site.artifact_row(digest).holders == ("holder",)
+    await listing
+    assert site.artifact_row(digest).holders == ("holder", "reader")
 
 
 async def test_a_failed_sync_leaves_nothing_behind(site: StorageSite, monkeypatch: pytest.MonkeyPatch) -> None:
