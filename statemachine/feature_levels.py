@@ -326,3 +326,7 @@ PROGRESS_TIMES = 7
 FAILING_TASKS = 7
 #: A node is not blamed for a job that may be waiting for an older checkpoint from another node.
 OLDER_CHECKPOINT_WAITS = 7
+#: A cluster that is created at this level keeps a second copy of games where there is room.
+SPARE_GAMES = 7
+#: Any permanent node can hold the second copy of a model, a state or code, and keeps it while training depends on it.
+SECOND_COPIES_ON_FOLLOWERS = 7

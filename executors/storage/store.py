@@ -83,8 +83,8 @@ class BlobStore:
         self.reservations = DiskReservations(self.partial, compute_threshold_bytes, protected_bytes)
         #: Tries to free the disk space for a partial file of a given size. Set while the storage service runs.
         self.free_space_for_file: Callable[[Path, int], Awaitable[None]] | None = None
-        #: Deletes the files that the cluster has forgotten. Set while the storage service runs.
-        self.delete_forgotten_files: Callable[[], Awaitable[None]] | None = None
+        #: Deletes forgotten files and spare games, so that so many more bytes fit. Set by the storage service.
+        self.free_quota: Callable[[int], Awaitable[None]] | None = None
         self._quarantine = root / "quarantine"
         #: The directory for files of other clusters. They count towards the quota, but this class never deletes them.
         self.orphans = root / "orphans"
@@ -143,9 +143,9 @@ class BlobStore:
             await self.run_in_thread(reservation.grow, size_bytes)
 
     async def free_quota_for_file(self, size_bytes: int, partial: Path | None = None) -> None:
-        """Delete the files that the cluster has forgotten, if `size_bytes` do not fit within the quota."""
-        if self.delete_forgotten_files is not None and not self.fits_within_quota(size_bytes, partial):
-            await self.delete_forgotten_files()
+        """Delete forgotten files and spare copies of games, if `size_bytes` do not fit within the quota."""
+        if self.free_quota is not None and not self.fits_within_quota(size_bytes, partial):
+            await self.free_quota(size_bytes + self.reservations.count_reserved_bytes(except_for=partial))
 
     def fits_within_quota(self, size_bytes: int, partial: Path | None = None) -> bool:
         """Return whether `size_bytes` fit beside the files in progress, other than `partial`. Does not block."""

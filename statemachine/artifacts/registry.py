@@ -11,6 +11,7 @@ from statemachine.accounting import usage
 from statemachine.artifacts import checkpoint_needs
 from statemachine.artifacts.durability import Durability, configured_copies, count_copies, storage_nodes
 from statemachine.artifacts.needs import refuse_deletion_if_in_use
+from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.cluster import tombstones
 from statemachine.commands.artifacts import (
     AddGames,
@@ -245,6 +246,12 @@ def permit_holder_to_delete_copy(txn: Txn, cmd: ReleaseHolder) -> bool:
             Code.CONFLICT,
             f"cannot release {cmd.digest} from {cmd.peer}: only {durable} of {required} required copies "
             "would remain on storage nodes",
+        )
+    if SecondCopies(state).must_keep_copy(artifact, cmd.peer):
+        raise Refused(
+            Code.CONFLICT,
+            f"cannot release {cmd.digest} from {cmd.peer}: training depends on the file, and fewer than 2 copies "
+            "would remain on permanent machines",
         )
     remove_holder(txn, artifact, cmd.peer)
     return True

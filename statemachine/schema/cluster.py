@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, PROGRESS_TIMES
+from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, PROGRESS_TIMES, SPARE_GAMES
 from statemachine.types import VoterInfo
 from statemachine.versioned_structs import SinceLevel
 
@@ -35,6 +35,8 @@ class Cluster(Struct, frozen=True, gc=False):
     orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(ORPHAN_ORIGINS)] = UNSET
     #: When the last pause of the cluster ended.
     resumed_at_ms: Annotated[int | UnsetType, SinceLevel(PROGRESS_TIMES)] = UNSET
+    #: Whether games get a spare copy by default. Set when the cluster is created, so an upgrade does not change it.
+    has_spare_games: Annotated[bool | UnsetType, SinceLevel(SPARE_GAMES)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""

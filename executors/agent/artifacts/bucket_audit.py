@@ -99,7 +99,7 @@ class BucketAudit:
         self.last_error = ""
 
     def _is_this_node_the_auditor(self, state: State) -> bool:
-        nodes = [peer for peer in availability.nodes_with_object_store_access(state, self.name) if not peer.draining]
+        nodes = sorted(availability.nodes_with_object_store_access(state, self.name), key=lambda peer: peer.draining)
         return bool(nodes) and nodes[0].peer == self._store.peer
 
     async def _audit_bucket(self) -> None:

@@ -9,7 +9,8 @@ releases the last copy of a file. Eviction also runs, with or without a quota, w
 not fit on it. Idle partial files are then deleted before the caches.
 
 Every eviction starts with the files that the cluster once listed and has since forgotten. Other unlisted files may be
-results that are about to be registered, so only the listing deletes them, after `blob_min_age_s`.
+results that are about to be registered, so only the listing deletes them, after `blob_min_age_s`. Spare copies of
+games go next. They also give way shortly before the store is full, so that the replication plan still sees room here.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from pathlib import Path
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.artifacts.prefetch import measure_room_for_optional_files
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.disk_floor import RECOVERY_FACTOR
 from executors.machine.host import Clock
@@ -36,6 +38,7 @@ from executors.storage.ownership import StoreOwnership
 from executors.storage.reservations import NoRoom
 from executors.storage.spare_space import create_spare_file_if_room
 from executors.storage.store import StoredFile
+from statemachine.artifacts.spare_games import find_spare_games_on_node
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder, ReleaseHolder
 from statemachine.errors import Done
@@ -108,6 +111,12 @@ class ArtifactInventory:
         self._eviction_lock = asyncio.Lock()
         #: Whether the disk has fallen below its threshold and has not recovered yet.
         self._is_disk_low = False
+        self._spare_games_evicted_s = float("-inf")
+
+    @property
+    def accepts_spare_games(self) -> bool:
+        """False before the used space is known, and while the room of evicted spare copies is meant for other files."""
+        return self.listed_at_ms > 0 and self._clock.boot_s() - self._spare_games_evicted_s >= RELEASE_RETRY_S
 
     async def reconcile(self) -> None:
         """List the store directory and reconcile it with the cluster state. Raises ReplicaError."""
@@ -212,8 +221,31 @@ class ArtifactInventory:
     async def evict(self, wanted_bytes: int = 0) -> None:
         """Evict files until another `wanted_bytes` fit within the quota, and until a low disk has recovered."""
         async with self._eviction_lock:
+            await self._evict_spare_games(partial(self._measure_missing_headroom_bytes, wanted_bytes))
             await self._evict_to_quota(wanted_bytes)
             await self._recover_from_low_disk()
+
+    def _measure_missing_headroom_bytes(self, wanted_bytes: int) -> int:
+        room_bytes = measure_room_for_optional_files(self._store, EVICTION_TARGET_FRACTION, RECOVERY_FACTOR - 1)
+        # Delete nothing for a file that would not fit even in an empty store.
+        return (wanted_bytes if wanted_bytes <= self._store.blobs.quota_bytes else 0) - room_bytes
+
+    async def _evict_spare_games(self, measure_shortage_bytes: Callable[[], int]) -> None:
+        store = self._store
+        if await store.run_in_disk_pool(measure_shortage_bytes) <= 0:
+            return
+        try:
+            digests = await self._replica.read(partial(find_spare_games_on_node, node=store.peer))
+            if not digests:
+                return
+            await self._delete_forgotten_files()
+            if await store.run_in_disk_pool(measure_shortage_bytes) > 0:
+                self._spare_games_evicted_s = self._clock.boot_s()
+                files = await store.run_in_disk_pool(store.blobs.list_stored_files)
+                await self._evict_oldest([file for file in files if file.digest in digests], measure_shortage_bytes)
+        except ReplicaError as error:
+            # Do not raise: partial files, caches and builds can be deleted without the cluster.
+            self._fail(f"cannot ask the cluster to release copies: {error}")
 
     async def _evict_to_quota(self, wanted_bytes: int) -> None:
         """Delete the least recently used files until another `wanted_bytes` fit within the store's quota."""
@@ -297,17 +329,19 @@ class ArtifactInventory:
             # The writer may be an API request, whose caller has no permission to release this node's copies.
             await asyncio.create_task(self._free_disk_space_for_file(partial_path, size_bytes), context=Context())
 
-        async def delete_forgotten_files() -> None:
+        async def free_quota(wanted_bytes: int) -> None:
+            measure_shortage_bytes = partial(self._measure_missing_headroom_bytes, wanted_bytes)
             async with self._eviction_lock:
                 await asyncio.create_task(self._delete_forgotten_files(), context=Context())
+                await asyncio.create_task(self._evict_spare_games(measure_shortage_bytes), context=Context())
 
         self._store.blobs.free_space_for_file = free_space
-        self._store.blobs.delete_forgotten_files = delete_forgotten_files
+        self._store.blobs.free_quota = free_quota
         try:
             yield
         finally:
             self._store.blobs.free_space_for_file = None
-            self._store.blobs.delete_forgotten_files = None
+            self._store.blobs.free_quota = None
 
     async def _free_disk_space_for_file(self, partial_path: Path, size_bytes: int) -> None:
         store = self._store
@@ -330,13 +364,14 @@ class ArtifactInventory:
         return total_bytes + (store.projects.size_bytes if store.projects is not None else 0)
 
     async def _free_disk_space(self, measure_shortage_bytes: Callable[[], int], resumed: Path | None = None) -> None:
-        """Delete forgotten files, partial files except `resumed`, caches, builds and copies, until space suffices."""
+        """Delete forgotten files, spare games, partial files but `resumed`, caches, builds and copies, as needed."""
         store, blobs = self._store, self._store.blobs
 
         def is_space_needed() -> bool:
             return measure_shortage_bytes() > 0
 
         await self._delete_forgotten_files()
+        await self._evict_spare_games(measure_shortage_bytes)
         await store.run_in_disk_pool(blobs.reservations.delete_idle_partial_files, is_space_needed, resumed)
         if store.caches is not None:
             await store.caches.delete_while(is_space_needed)
@@ -345,6 +380,10 @@ class ArtifactInventory:
         if not await store.run_in_disk_pool(is_space_needed):
             return
         files = await store.run_in_disk_pool(blobs.list_stored_files)
+        await self._evict_oldest(files, measure_shortage_bytes)
+
+    async def _evict_oldest(self, files: list[StoredFile], measure_shortage_bytes: Callable[[], int]) -> None:
+        store = self._store
         oldest_first = iter(sorted((file for file in files if not file.is_linked), key=lambda file: file.used_s))
         for _ in range(MAX_RELEASE_ROUNDS):
             candidates = self._begin_deleting_files(oldest_first, await store.run_in_disk_pool(measure_shortage_bytes))

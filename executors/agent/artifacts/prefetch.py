@@ -33,6 +33,8 @@ log = logging.getLogger(__name__)
 RECENT_MODELS = 3
 #: Games are prefetched only while the store stays below this fraction of its quota. Eviction frees space down to 95 %.
 QUOTA_FRACTION = 0.9
+#: A prefetch stays above the low-disk threshold by this fraction of it, so that the node keeps accepting jobs.
+DISK_MARGIN_FRACTION = 0.25
 #: The number of checks for new games per storage check, on a node that prefetches.
 CHECKS_PER_STORAGE_CHECK = 10
 
@@ -148,38 +150,39 @@ class GamePrefetcher:
         for start in range(0, len(digests), MAX_BATCH_FILES):
             batch = digests[start : start + MAX_BATCH_FILES]
             files = await self._replica.read(partial(_resolve_listed_files, digests=batch))
-            if not await self._fetch_files_that_fit(files):
+            if not await fetch_files_that_fit(self._store, files):
                 return
 
-    async def _fetch_files_that_fit(self, files: list[ResolvedInput]) -> bool:
-        """Fetch files up to the first that does not fit. Return whether all of them fit."""
-        transfers = self._store.transfers
-        room_bytes = await self._store.run_in_disk_pool(self._measure_room_bytes)
-        fitting_files = []
-        for file in files:
-            room_bytes -= file.size_bytes
-            if room_bytes < 0:
-                break
-            fitting_files.append(file)
-        batched = await fetch_small_files(transfers, fitting_files, in_background=True)
-        for file in fitting_files:
-            if file.digest in batched:
-                continue
-            # A large file takes long, and jobs may have used the room in the meantime.
-            if file.size_bytes > await self._store.run_in_disk_pool(self._measure_room_bytes):
-                return False
-            try:
-                await transfers.fetch_file_without_retry(file.digest, file.size_bytes, file.holders)
-            except FetchFailed as error:
-                log.debug("event=prefetch_waits digest=%s error=%s", file.digest, error)
-        return len(fitting_files) == len(files)
 
-    def _measure_room_bytes(self) -> int:
-        """Return the number of bytes that may be prefetched. Blocks."""
-        blobs, projects = self._store.blobs, self._store.projects
-        # Keep a margin above the minimum of free space, so that a prefetch does not make the node refuse jobs.
-        room_bytes = blobs.reservations.measure_room_bytes() - blobs.reservations.measure_min_free_bytes() // 4
-        if not blobs.quota_bytes:
-            return room_bytes
-        used_bytes = blobs.used_bytes + (projects.size_bytes if projects is not None else 0)
-        return min(room_bytes, int(blobs.quota_bytes * QUOTA_FRACTION) - used_bytes)
+async def fetch_files_that_fit(store: NodeStore, files: list[ResolvedInput]) -> bool:
+    """Fetch optional files up to the first that does not fit. Return whether all of them fit."""
+    measure_room_bytes = partial(measure_room_for_optional_files, store, QUOTA_FRACTION, DISK_MARGIN_FRACTION)
+    room_bytes = await store.run_in_disk_pool(measure_room_bytes)
+    fitting_files = []
+    for file in files:
+        room_bytes -= file.size_bytes
+        if room_bytes < 0:
+            break
+        fitting_files.append(file)
+    batched = await fetch_small_files(store.transfers, fitting_files, in_background=True)
+    for file in fitting_files:
+        if file.digest in batched:
+            continue
+        # A large file takes long, and jobs may have used the room in the meantime.
+        if file.size_bytes > await store.run_in_disk_pool(measure_room_bytes):
+            return False
+        try:
+            await store.transfers.fetch_file_without_retry(file.digest, file.size_bytes, file.holders)
+        except FetchFailed as error:
+            log.debug("event=prefetch_waits digest=%s error=%s", file.digest, error)
+    return len(fitting_files) == len(files)
+
+
+def measure_room_for_optional_files(store: NodeStore, quota_fraction: float, disk_margin_fraction: float) -> int:
+    """Return the bytes that fit within a fraction of the quota and a margin above the low-disk threshold. Blocks."""
+    blobs, reservations = store.blobs, store.blobs.reservations
+    room_bytes = reservations.measure_room_bytes() - int(reservations.measure_min_free_bytes() * disk_margin_fraction)
+    if not blobs.quota_bytes:
+        return room_bytes
+    used_bytes = blobs.used_bytes + sum(part.size_bytes for part in (store.projects, store.caches) if part is not None)
+    return min(room_bytes, int(blobs.quota_bytes * quota_fraction) - used_bytes)

@@ -6,6 +6,7 @@ inventory    reconcile the store directory with the cluster state, enforce the q
 replicator   create the copies that the replication plan assigns to this node
 awaited      give priority to the files that jobs wait for, and report their progress
 prefetcher   fetch new games if this node will probably train on them
+spare_games  fetch second copies of games while this storage node has room
 store_sync   upload files to the object store, if this node can access one
 audit        periodically compare the object store with the cluster state
 orphans      report retained files that belong to other clusters
@@ -32,6 +33,7 @@ from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.prefetch import GamePrefetcher
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.artifacts.scrubbing import ChecksumScrubber
+from executors.agent.artifacts.spare_games import SpareGameFetcher
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
 from executors.storage.disk_errors import diagnose_error
@@ -101,6 +103,7 @@ class StorageService:
         )
         self.awaited_files = AwaitedFileTracker(store, replica, self.replicator)
         self.prefetcher = GamePrefetcher(store, replica, clock)
+        self.spare_games = SpareGameFetcher(store, replica, self.inventory)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -230,6 +233,7 @@ class StorageService:
             group.create_task(self._repeat_step_forever("check", self._run_storage_check))
             group.create_task(self._repeat_step_forever("awaited", self._check_awaited_files))
             group.create_task(self._repeat_step_forever("prefetch", self._prefetch_games))
+            group.create_task(self._repeat_step_forever("spare_games", self._fetch_spare_games))
             group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
 
     async def _repeat_step_forever(self, log_name: str, step: Callable[[], Awaitable[None]]) -> None:
@@ -251,6 +255,10 @@ class StorageService:
             await self.prefetcher.prefetch_and_wait()
         else:
             await asyncio.sleep(self._store.options.storage_every_s)  # The used space is unknown before a listing.
+
+    async def _fetch_spare_games(self) -> None:
+        await asyncio.sleep(self._store.options.storage_every_s)
+        await self.spare_games.fetch_next_page()
 
     def _record_storage_error(self, message: str) -> None:
         """Show an error in the storage status until the storage tasks have recovered."""

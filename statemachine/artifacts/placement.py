@@ -1,0 +1,30 @@
+"""The criteria by which every node chooses the same target for a copy."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+from statemachine.schema.peers import Peer
+from statemachine.state import State
+
+#: Optional copies fill a quota to this percentage. A node refuses them only at a higher usage, so it accepts the plan.
+SPARE_QUOTA_PERCENT = 80
+#: Optional copies leave this percentage of a disk free above its low-disk threshold, up to a maximum.
+DISK_MARGIN_PERCENT = 5
+MAX_DISK_MARGIN_BYTES = 10 << 30
+
+
+def compute_spare_room_bytes(state: State, peer: Peer) -> int:
+    """Return the room for optional copies, which ends well before the node would start to evict files."""
+    facts = peer.facts
+    room_bytes = 2**62
+    if facts.store_bytes:
+        room_bytes = facts.store_bytes * SPARE_QUOTA_PERCENT // 100 - state.index.held_bytes(peer.peer)
+    if facts.disk_bytes:
+        margin_bytes = min(facts.disk_bytes * DISK_MARGIN_PERCENT // 100, MAX_DISK_MARGIN_BYTES)
+        room_bytes = min(room_bytes, facts.disk_free_bytes - margin_bytes)
+    return room_bytes
+
+
+def compute_rendezvous_hash(digest: str, peer: str) -> bytes:
+    return blake2b(f"{digest} {peer}".encode(), digest_size=8).digest()
