@@ -12,6 +12,7 @@ import httpx
 
 from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.failing_caches import FailingCaches
 from executors.agent.options import AgentOptions
 from executors.agent.project_builds import ProjectBuildCache
 from executors.agent.replica_client import ReplicaClient
@@ -56,6 +57,7 @@ class NodeResources:
     clock: Clock
     store: NodeStore
     state_db: StateDb
+    failing_caches: FailingCaches
     #: Driver for the machine on which the jobs run.
     driver: Driver
     #: Thread pool used only to start processes, so that a job start never waits for a large file operation.
@@ -145,6 +147,7 @@ def open_node_resources(
         clock=clock,
         store=NodeStore(identity.peer, blobs, transfers, disk_pool, options, projects, caches),
         state_db=state_db,
+        failing_caches=FailingCaches(data_dir, caches.caches_dir if caches else None),
         driver=driver,
         start_pool=start_pool,
         cpus=host.list_cpu_cores_for_jobs(options.reserve_cpus),

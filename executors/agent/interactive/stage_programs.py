@@ -90,7 +90,8 @@ def find_stage_cache(resources: NodeResources, stage_program: StageProgram) -> P
     program, caches = stage_program.program, resources.store.caches
     if not stage_program.template_name or program is None or caches is None:
         return None
-    return caches.caches_dir / cache_names.build_cache_name(program, stage_program.template_name)
+    cache_name = cache_names.build_cache_name(program, stage_program.template_name)
+    return caches.caches_dir / resources.failing_caches.get_directory_name(cache_name)
 
 
 async def choose_stage_gpus(resources: NodeResources, stage_program: StageProgram) -> tuple[str, ...]:

@@ -25,6 +25,7 @@ from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.resources import NodeResources
 from executors.agent.runner.restart_policy import add_restart_count_to_error
+from executors.agent.runner.steps.caches import discard_cache_after_repeated_failures
 from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints_in_background
 from executors.agent.runner.steps.checkpoints import (
     report_resumption,
@@ -116,6 +117,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     set_job_outcome,
     attribute_killed_shim,
     adjust_gang_member_outcome,
+    discard_cache_after_repeated_failures,
     schedule_local_restart,
     charge_recurring_machine_error,
     save_checkpoint_after_failure,

@@ -10,12 +10,13 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.agent.reconcile import LocalJobPhase
+from executors.agent.runner.steps.caches import choose_cache_directory_name
 from executors.agent.runner.steps.command_runs import build_command_not_found_error
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
-from executors.engines import learner_libraries, version_players
-from executors.jobs import cache_names, secrets_file, templates
+from executors.engines import learner_libraries
+from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
 from executors.machine.gang_network import build_interface_env_variables
 from executors.process.shim_client import ShimJobSpec
@@ -27,7 +28,6 @@ from statemachine.feature_levels import KILLED_SHIMS, PROGRAM_STATUS
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 from statemachine.versioned_structs import convert_to_lowest_feature_level
-from statemachine.work.pinned_templates import get_source_template_name
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
     resources, driver, checkpoint = runner.resources, runner.resources.driver, runner.assignment.checkpoint
     template = prepared.template
     assert template is not None  # Checked by `fail_if_job_template_missing`.
-    cache_name = _choose_cache_name(runner)
+    cache_name = choose_cache_directory_name(runner)
     try:
         prepared.order = await run_in_thread_pool(
             resources.start_pool, _write_job_files_and_render_command, runner, template, prepared, cache_name
@@ -61,19 +61,6 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
         raise JobStartError("user", str(error)) from error
     except OSError as error:
         raise JobStartError("infrastructure", f"cannot create the job directory: {error}") from error
-
-
-def _choose_cache_name(runner: JobContext) -> str:
-    """Return the name of the job's cache, or an empty string if the job has none."""
-    template, work = runner.assignment.template, runner.assignment.work
-    assert template is not None  # Checked by `fail_if_job_template_missing`.
-    if work.spec.template == version_players.TEMPLATE:
-        return ""  # Its engines use their project's cache, which variables inherited from this job would override.
-    if work.command and not template.project:
-        return cache_names.COMMANDS
-    state = runner.resources.replica.live_state()
-    template_name = get_source_template_name(state, work.spec.template) if state is not None else work.spec.template
-    return cache_names.build_cache_name(template, template_name)
 
 
 def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
