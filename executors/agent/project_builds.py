@@ -27,6 +27,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 
+from executors.agent import build_damage
 from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
 from executors.machine.disk_floor import FreeSpaceThreshold
@@ -35,8 +36,8 @@ from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.shim_client import ShimJobSpec
 from executors.storage import packed_tree
-from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
+from executors.storage.publishing import publish_directory, withdraw_marker
 from executors.storage.tar_extraction import TreeArchiveError
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
@@ -94,6 +95,8 @@ class ProjectBuildCache:
         self._build_tasks: dict[str, asyncio.Task[Path]] = {}
         #: Completed builds, by directory name.
         self._ready: dict[str, CompletedBuildMarker] = {}
+        #: The builds of earlier node processes that have not been checked for damage yet.
+        self._unchecked_names: set[str] = set()
 
     @property
     def built_version_digests(self) -> set[str]:
@@ -117,6 +120,7 @@ class ProjectBuildCache:
         for path in self._root.glob("*/ready"):
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=CompletedBuildMarker)
+        self._unchecked_names = set(self._ready)
 
     async def get_or_build_version(self, version: ProjectVersion, fetch: FetchFile, python: str = "") -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
@@ -183,8 +187,12 @@ class ProjectBuildCache:
     ) -> Path:
         """Return a build's tree. To build it, pass the fetched file to `prepare` and run `python -m ARGUMENTS`."""
         folder = self._root / name
-        if name not in self._ready or not await run_in_thread_pool(self._disk, (folder / "ready").exists):
+        if not await run_in_thread_pool(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
+        if name in self._unchecked_names:
+            await self._withdraw_build_if_damaged(name)
+            self._unchecked_names.discard(name)
+        if name not in self._ready:
             await fetch()  # Download while other versions are being built.
             async with self._build_lock:
                 source = await fetch()  # The file may have been evicted in the meantime.
@@ -202,6 +210,21 @@ class ProjectBuildCache:
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
         await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
+
+    async def _withdraw_build_if_damaged(self, name: str) -> None:
+        """Mark a damaged build as unbuilt, together with the builds with a model that were copied from it."""
+        folder, build = self._root / name, self._ready.get(name)
+        if build is None:
+            return
+        if not await run_in_thread_pool(self._disk, build_damage.has_build_lost_data, folder, build.size_bytes):
+            return
+        if await run_in_thread_pool(self._disk, build_damage.is_build_used_by_process, folder):
+            return  # The build works for a job that has outlived the node process, and that job needs its files.
+        log.warning("event=project_build_damaged version=%s", name)
+        # The version comes last, so that the check is repeated after a crash.
+        for damaged_name in sorted((other for other in self._ready if other.startswith(name)), reverse=True):
+            self._ready.pop(damaged_name, None)
+            await run_in_thread_pool(self._disk, withdraw_marker, self._root / damaged_name / "ready")
 
     async def _run_build_command(self, folder: Path, arguments: Sequence[str]) -> None:
         """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
@@ -358,7 +381,6 @@ def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion, model:
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):
         raise BuildFailed(f"the build did not create the executable {version.python}")
-    sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(folder) for name in names)
-    marker = CompletedBuildMarker(version.digest, sum(sizes), model)
-    write_atomically(folder / "ready", msgspec.json.encode(marker))
+    marker = CompletedBuildMarker(version.digest, build_damage.measure_build_bytes(folder), model)
+    publish_directory(folder, marker=folder / "ready", content=msgspec.json.encode(marker))
     return marker

@@ -18,6 +18,7 @@ from typing import IO
 
 from executors.storage.file_copies import remove_tree
 from executors.storage.packed_tree import open_archive_stream
+from executors.storage.publishing import publish_directory, withdraw_marker
 from executors.storage.tar_extraction import (
     ExtractionRules,
     TreeArchiveError,
@@ -132,12 +133,11 @@ def unpack_checkpoint_archive(packed: Path, directory: Path, digest: str) -> Non
             with tarfile.open(packed, "r:") as tar:
                 extract_members(tar, tar, partial, rules)
                 _restore_modification_times(partial, tar.getmembers())
-            record_base_digest(directory, "")  # A crash must not leave a marker that describes other files.
+            clear_base_digest(directory)  # A crash must not leave a marker that describes other files.
             remove_tree(directory)  # Also handles directories that the job made read-only.
-            partial.rename(directory)
+            publish_directory(partial, rename_to=directory, marker=get_marker_path(directory), content=digest.encode())
     except TreeArchiveError as error:
         raise BadCheckpoint(str(error)) from error
-    record_base_digest(directory, digest)
 
 
 def _restore_modification_times(directory: Path, members: list[tarfile.TarInfo]) -> None:
@@ -150,13 +150,20 @@ def _restore_modification_times(directory: Path, members: list[tarfile.TarInfo])
     set_modification_times({directory / name: time_s for name, time_s in times_s.items() if time_s})
 
 
-def _marker_path(directory: Path) -> Path:
+def get_marker_path(directory: Path) -> Path:
     return directory.with_name(directory.name + MARKER_SUFFIX)
 
 
 def record_base_digest(directory: Path, digest: str) -> None:
-    """Record the archive on which a checkpoint directory is based, or "" for none. Raises OSError."""
-    _marker_path(directory).write_text(digest)
+    """Sync a checkpoint directory, and record the archive on which it is based. Raises OSError."""
+    publish_directory(directory, marker=get_marker_path(directory), content=digest.encode())
+
+
+def clear_base_digest(directory: Path) -> None:
+    """Record that a checkpoint directory is based on no archive. Raises OSError."""
+    marker = get_marker_path(directory)
+    withdraw_marker(marker)
+    marker.touch()
 
 
 def move_old_marker(directory: Path, *, exact: bool = True) -> None:
@@ -168,19 +175,23 @@ def move_old_marker(directory: Path, *, exact: bool = True) -> None:
     """
     if not directory.is_dir():
         return
-    marker, old_marker = _marker_path(directory), directory / OLD_MARKER
+    marker, old_marker = get_marker_path(directory), directory / OLD_MARKER
     old_digest = old_marker.read_bytes() if old_marker.is_file() and old_marker.stat().st_size == 64 else b""
     is_digest = bool(re.fullmatch(b"[0-9a-f]+", old_digest))
     if is_digest and (not exact or not marker.exists() or marker.read_bytes() == old_digest):
         old_marker.replace(marker)
     elif not marker.exists():
-        record_base_digest(directory, "")
+        marker.touch()
 
 
 def delete_checkpoint_directory(directory: Path) -> None:
     """Delete a checkpoint directory and its marker. Entries that cannot be deleted are ignored."""
+    marker = get_marker_path(directory)
     with contextlib.suppress(OSError):
-        _marker_path(directory).unlink()
+        if marker.stat().st_size:
+            withdraw_marker(marker)
+        else:
+            marker.unlink()  # Most jobs never save, and need not wait for the disk.
     remove_tree(directory)
 
 
@@ -217,7 +228,7 @@ def is_directory_as_new_as_archive(directory: Path, digest: str) -> bool:
     """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
         move_old_marker(directory)
-        if _marker_path(directory).read_text() != digest or not list_files_and_links(directory):
+        if get_marker_path(directory).read_text() != digest or not list_files_and_links(directory):
             return False
         return find_truncated_checkpoint_file(directory) is None
     except OSError:

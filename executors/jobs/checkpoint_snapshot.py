@@ -83,6 +83,10 @@ def compute_directory_fingerprint(directory: Path) -> str:
     return hashlib.sha256(ascii(states).encode()).hexdigest() if states else ""
 
 
+def is_log_file(path: Path) -> bool:
+    return path.name.endswith(LOG_SUFFIXES) or "tfevents" in path.name
+
+
 def _raise_if_directory_changed(directory: Path, before: str) -> None:
     if compute_directory_fingerprint(directory) != before:
         raise BadCheckpoint(CHANGED_MESSAGE)
@@ -94,7 +98,7 @@ def _raise_if_save_in_progress(directory: Path) -> None:
     if newest is not None and any(part.endswith(TEMPORARY_SUFFIXES) for part in newest.relative_to(directory).parts):
         raise BadCheckpoint(f"the newest checkpoint file, {newest.relative_to(directory)}, has a temporary name")
     for path in _find_files_open_for_writing(directory):
-        if not path.name.endswith(LOG_SUFFIXES) and "tfevents" not in path.name:
+        if not is_log_file(path):
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
     truncated = checkpoint_archive.find_truncated_checkpoint_file(directory)
     if truncated is not None:

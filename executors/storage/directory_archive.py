@@ -6,9 +6,11 @@ sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import tarfile
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +18,7 @@ from typing import IO
 
 from executors.storage import packed_tree
 from executors.storage.paced_writes import copy_scratch_file_with_metadata
+from executors.storage.publishing import publish_directory
 from executors.storage.tar_extraction import create_extraction_directory, extract_members, set_modification_times
 
 _MARKER = "ringrift-directory-1"
@@ -92,6 +95,16 @@ def unpack(archive: Path, directory: Path) -> None:
     set_modification_times(
         {directory / name: last_s - (last_number - number) * _TIME_STEP_S for name, number in numbers.items()}
     )
+
+
+def unpack_and_publish(archive: Path, directory: Path) -> None:
+    """Like `unpack`, for a directory that outlives its job or command: after a crash, it is complete or missing."""
+    if directory.exists():
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
+    with tempfile.TemporaryDirectory(suffix=".part", dir=directory.parent) as scratch:
+        draft = Path(scratch, directory.name)
+        unpack(archive, draft)
+        publish_directory(draft, rename_to=directory)
 
 
 def copy_or_unpack_directory(source: Path, target: Path) -> bool:

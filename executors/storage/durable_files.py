@@ -15,13 +15,14 @@ from pathlib import Path
 _UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 
 
-def sync_descriptor(descriptor: int) -> None:
+def sync_descriptor(descriptor: int, *, flush_drive: bool = True) -> None:
     """Flush an open file or directory to permanent storage. Use this instead of `os.fsync`. Raises OSError.
 
     On macOS, fsync leaves the data in the drive's cache, where a power failure loses it; F_FULLFSYNC flushes the cache.
+    That is slow, so a caller that syncs many files sets `flush_drive` only for the last file.
     """
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:
+    if full_sync is not None and flush_drive:
         try:
             fcntl.fcntl(descriptor, full_sync)
         except OSError as error:

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from executors.storage.durable_files import sync_directory
+from executors.storage.publishing import publish_directory
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, RaftError
 from ringrift_cluster.raft.log import NO_OP, Journal
@@ -177,8 +178,7 @@ def _move_staged_raft_files_into_place(paths: DataDir, old_files_dir: Path | Non
     """Install the staged files. Move the old files to `old_files_dir`, or delete them if it is None."""
     new_paths = _get_completed_staging_dir(paths)
     shutil.rmtree(new_paths.root, ignore_errors=True)
-    _get_staging_dir(paths).root.rename(new_paths.root)
-    sync_directory(paths.root)
+    publish_directory(_get_staging_dir(paths).root, rename_to=new_paths.root)
     if old_files_dir is not None:
         paths.raft_dir.rename(old_files_dir)
     else:
@@ -235,7 +235,6 @@ def _write_new_cluster_files(
             store.write(batch)
     finally:
         store.close()
-    sync_directory(staging.raft_dir)
     rows = sum(len(rows) for rows in frozen.tables.values())
     return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 

@@ -180,7 +180,7 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
             detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"
             raise Invalid(ProblemDocument("invalid", detail))
         try:
-            directory_archive.unpack(draft, resolve_symlinks(path))
+            directory_archive.unpack_and_publish(draft, resolve_symlinks(path))
         except TreeArchiveError as error:
             raise Invalid(ProblemDocument("invalid", str(error))) from error
         draft.unlink()

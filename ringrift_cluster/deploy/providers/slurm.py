@@ -224,7 +224,7 @@ def store_ca_certificate(directory: Path, certificate: str) -> Path:
     """Store the CA certificate under a name that depends on its content, so that queued pilots keep their copy."""
     content = certificate.encode()
     path = directory / f"ca-{hashlib.sha256(content).hexdigest()[:16]}.crt"
-    if not path.exists():
+    if not path.exists() or path.read_bytes() != content:  # A power cut can leave an empty file.
         draft = path.with_suffix(f".{os.getpid()}")  # Several pilots are submitted at once.
         draft.write_bytes(content)
         draft.replace(path)

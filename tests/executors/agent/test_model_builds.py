@@ -83,6 +83,28 @@ async def builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         yield Builds(tmp_path, pool)
 
 
+@pytest.mark.parametrize(
+    ("content", "is_in_use", "rebuild_count"), [("", False, 2), ("", True, 0), ("longer", False, 0)]
+)
+async def test_a_build_that_has_lost_data_is_repeated_once_unless_a_job_uses_it(
+    builds: Builds, monkeypatch: pytest.MonkeyPatch, content: str, is_in_use: bool, rebuild_count: int
+) -> None:
+    engine = builds.root / project_builds._format_version_build_name(VERSION) / "tree/engine"
+    builds.during_build = lambda: asyncio.to_thread(engine.write_text, "code")
+    await builds.build("m1")
+    engine.write_text(content)
+    later_bytecode = engine.with_name("module.pyc")
+    later_bytecode.write_bytes(bytes(100))
+    os.utime(later_bytecode, (0, engine.stat().st_mtime + 1))
+    if is_in_use:
+        monkeypatch.chdir(engine.parent)
+    for _ in range(2):
+        builds.restart_node()
+        await builds.build("m1")
+    assert builds.build_count == 2 + rebuild_count
+    assert engine.read_text() == ("code" if rebuild_count else content)
+
+
 async def test_a_model_is_built_once_per_version_even_across_a_restart(builds: Builds) -> None:
     first, second = await asyncio.gather(builds.build("m1"), builds.build("m1"))
     builds.restart_node()

@@ -137,7 +137,10 @@ async def save_checkpoint(runner: JobContext) -> None:
         await report_checkpoint_not_saved(runner, str(error))
         return
     if packed is not None and is_registered:
-        await resources.run_in_disk_pool(checkpoint.record_saved_archive_digest, packed[0])
+        # A preempted machine needs its last seconds for the upload, and not for a sync of the directory.
+        if not runner.runtime.preemption_notice:
+            with contextlib.suppress(OSError):  # Without the marker, the next job unpacks the archive.
+                await resources.run_in_disk_pool(checkpoint.record_saved_archive_digest, packed[0])
         runner.events.checkpoint_saved.emit()
 
 

@@ -16,6 +16,7 @@ from typing import Any
 from executors.jobs import checkpoint_archive
 from executors.process import control as process_control
 from executors.process import shim_files
+from executors.storage.publishing import publish_file
 
 #: Name of the checkpoint archive in a job directory.
 CHECKPOINT_ARCHIVE = "checkpoint.tar"
@@ -164,7 +165,7 @@ class InputFileCache:
             partial.unlink()
             raise DigestMismatch(f"the uploaded file does not match its digest {digest}")
         partial.chmod(0o444)
-        partial.replace(path)
+        publish_file(partial, path)
         return {}
 
     def evict_unused_files(self, max_bytes: int, max_partial_age_s: float) -> int:

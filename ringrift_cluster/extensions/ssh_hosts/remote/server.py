@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from executors.jobs.checkpoint_archive import BadCheckpoint
+from executors.jobs.checkpoint_recovery import distrust_unsynced_saves
 from executors.machine import cgroups
 from executors.process import boot_clock, job_cache
 from executors.process import control as process_control
@@ -160,6 +161,7 @@ class HostServer:
         self.root.claim(incarnation)
         stale_jobs = [] if held is None else [path for path in self.root.jobs.iterdir() if path.name not in held]
         for folder in stale_jobs:
+            distrust_unsynced_saves(folder)
             self.jobs.kill_and_delete_job(folder.name)
         return {"dropped": len(stale_jobs)}
 
