@@ -17,9 +17,11 @@ from ringrift_cluster.fleet.wheel import build_wheel_from_running_code, read_bun
 #: The modules that the installer imports before the release is installed.
 _MODULES = (
     "executors/machine/torch_builds.py",
+    *(f"executors/storage/{name}.py" for name in ("durable_files", "paced_writes", "publishing")),
+    "ringrift_cluster/fleet/installation_damage.py",
     *(f"ringrift_cluster/fleet/{name}.py" for name in ("libraries", "node_service", "on_machine", "private_python")),
 )
-_PACKAGES = ("executors", "executors/machine", "ringrift_cluster", "ringrift_cluster/fleet")
+_PACKAGES = ("executors", "executors/machine", "executors/storage", "ringrift_cluster", "ringrift_cluster/fleet")
 #: The program in the line. It must run on Python 3.7, and is compact because providers limit the size of start scripts.
 _DOWNLOAD = """\
 import base64,http.client as h,json,os,ssl,sys,tempfile,time,zlib

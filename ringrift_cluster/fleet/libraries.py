@@ -14,11 +14,13 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import sys
 import zipfile
 from collections.abc import Callable
 from importlib.metadata import Distribution
 from pathlib import Path
+from typing import Any
 
 from executors.machine.torch_builds import (
     CPU_BUILD,
@@ -29,6 +31,8 @@ from executors.machine.torch_builds import (
     choose_torch_build,
     query_cuda_version_and_capabilities,
 )
+from executors.storage.publishing import publish_directory, write_marker
+from ringrift_cluster.fleet.installation_damage import has_content, list_damaged_packages
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
     report_progress,
@@ -65,14 +69,14 @@ class VirtualEnvironment:
     def __init__(self, path: Path, visible_gpus: str | None, report: Callable[[str], None] = report_progress) -> None:
         """`visible_gpus` has the format of CUDA_VISIBLE_DEVICES; None means all GPUs."""
         self._path = path
+        self._record_path = path / "installed.json"
         self._python = str(path / "bin" / "python")
         self._visible_gpus = visible_gpus
         self._report = report
 
     def install(self, wheel_path: Path, extras: str) -> None:
         """Install a wheel's dependencies unless they are up to date. Empty `extras` keeps the previous extras."""
-        record_path = self._path / "installed.json"
-        record = json.loads(record_path.read_text()) if record_path.exists() else {}
+        record = self._read_record()
         extras = extras or record.get("extras", "")
         with zipfile.ZipFile(wheel_path) as wheel:
             requirements, pins = {**read_wheel_requirements(wheel), "extras": extras}, _read_pinned_versions(wheel)
@@ -85,16 +89,43 @@ class VirtualEnvironment:
             torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
             require_free_disk_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
             self._create_if_missing()
-            # An interrupted installation must not look complete.
-            record_path.write_text(json.dumps({"extras": record.get("extras", "")}))
+            self._mark_incomplete(record)
             if lacks_torch and build is not None:
                 self.install_torch(build, version)
             constraints = self._path / "constraints.txt"
             constraints.write_text(pins, encoding="utf-8")
             self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
-            record_path.write_text(json.dumps(requirements))
+            publish_directory(self._path, marker=self._record_path, content=json.dumps(requirements).encode())
         if build is not None:
             self.verify_torch_can_use_gpus(build)
+
+    def unregister_damaged_packages(self) -> bool:
+        """Make the next `install` replace the packages that have lost data. Return whether anything was damaged."""
+        packages = list_damaged_packages(self._path)
+        has_lost_configuration = self._record_path.exists() and not has_content(self._path / "pyvenv.cfg")
+        if not packages and not has_lost_configuration:
+            return False
+        self._mark_incomplete(self._read_record())
+        (self._path / "bin" / "pip").unlink(missing_ok=True)
+        # pip is always replaced, because `venv` writes its script only when it installs the package.
+        for package in {*packages, *self._path.glob("lib/python3*/site-packages/pip-*.dist-info")}:
+            shutil.rmtree(package)
+        names = ", ".join(package.stem for package in packages) or "pyvenv.cfg"
+        self._report(f"repairing {self._path}, which has damaged files: {names}")
+        return True
+
+    def _read_record(self) -> dict[str, Any]:
+        try:
+            return dict(json.loads(self._record_path.read_bytes()))
+        except FileNotFoundError:
+            return {}
+        except ValueError:
+            self._report(f"{self._record_path} is damaged; if the node had extras, specify them again with --extra")
+            return {}
+
+    def _mark_incomplete(self, record: dict[str, Any]) -> None:
+        """Keep only the extras of the record, so that an interrupted installation does not look complete."""
+        write_marker(self._record_path, json.dumps({"extras": record.get("extras", "")}).encode())
 
     def select_torch_build(self) -> TorchBuild | None:
         """Return the torch build for this machine, or None if the GPU driver does not respond."""

@@ -19,9 +19,11 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
+
+from executors.storage.publishing import publish_file, sync_name
 
 #: Prefix of the response line, which distinguishes it from the output of login scripts.
 RESPONSE_PREFIX = "ringrift-answer "
@@ -146,6 +148,17 @@ def lock_installation(folder: Path) -> Iterator[None]:
         yield
 
 
+def write_installed_file(path: Path, data: bytes, mode: int = 0o600) -> bool:
+    """Replace a file atomically and durably, by default as a private file. Return whether its content changed."""
+    if path.exists() and path.read_bytes() == data:
+        return False
+    draft = path.with_name(f"{path.name}.new")
+    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
+        file.write(data)
+    publish_file(draft, path)
+    return True
+
+
 def require_free_disk_space(folder: Path, required_bytes: int) -> None:
     """Raise ServiceFailed if a directory has less than `required_bytes` of free space."""
     if (free := shutil.disk_usage(folder).free) < required_bytes:
@@ -225,19 +238,22 @@ class NodeService:
 
     def install(self) -> None:
         for name, text in (("start", START), ("keep", KEEP)):
-            path = self.folder / name
-            path.write_text(text, encoding="utf-8")
-            path.chmod(0o755)
+            write_installed_file(self.folder / name, text.encode(), 0o755)
+            (self.folder / name).chmod(0o755)
         if self.kind == "process":
             return
         unit_file = self._get_systemd_unit_path()
         unit_file.parent.mkdir(parents=True, exist_ok=True)
         target = "multi-user.target" if self.kind == "system" else "default.target"
-        unit_file.write_text(
-            UNIT.format(name=self.name, start=self._escape_start_script_path(), target=target), encoding="utf-8"
-        )
+        unit_text = UNIT.format(name=self.name, start=self._escape_start_script_path(), target=target)
+        if unit_file.is_symlink():
+            unit_file.write_text(unit_text, encoding="utf-8")  # Replacing the link would unmask a masked unit.
+        else:
+            write_installed_file(unit_file, unit_text.encode(), 0o644)
         run_command(*self._systemctl, "daemon-reload")
         run_command(*self._systemctl, "enable", self.unit)
+        with suppress(FileNotFoundError):
+            sync_name(unit_file.parent / f"{target}.wants" / self.unit)  # The link that starts the node at boot.
 
     def _get_systemd_unit_path(self) -> Path:
         unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user")

@@ -34,9 +34,12 @@ import urllib.error
 import urllib.request
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from executors.storage.publishing import publish_directory, sync_name, withdraw_marker, write_marker
+from ringrift_cluster.fleet.installation_damage import RELEASE_MARKER, is_release_intact, list_damaged_packages
 from ringrift_cluster.fleet.libraries import VirtualEnvironment
 from ringrift_cluster.fleet.node_service import (
     NodeService,
@@ -44,6 +47,7 @@ from ringrift_cluster.fleet.node_service import (
     lock_installation,
     resolve_node_directory,
     run_command,
+    write_installed_file,
 )
 
 #: Number of most recent releases to keep, in addition to the releases that are in use.
@@ -133,6 +137,10 @@ class NodeInstallation:
         new.unlink(missing_ok=True)
         new.symlink_to(f"releases/{release}")
         new.replace(link)
+        sync_name(link)
+
+    def _require_restart(self) -> None:
+        write_marker(self.unapplied, b"")
 
     # --- Request handlers ---------------------------------------------------------------------------
 
@@ -148,7 +156,8 @@ class NodeInstallation:
             "service": self.service.kind,
             "folder": str(self.folder),
             "release": self.get_current_release_id(),
-            "next_release": self.current.resolve().name if self.current.is_symlink() else "",
+            # A damaged release cannot be kept, so `fleet install` sends its own.
+            "next_release": self.current.resolve().name if is_release_intact(self.current) else "",
             "node_token": read_optional_text(self._get_data_dir() / "node-token"),
             "has_root_token": "auth_token_file" in settings or "auth_token" in settings,
             "pid": self.service.get_node_pid() if self.current.is_symlink() else 0,
@@ -180,7 +189,7 @@ class NodeInstallation:
         self.service.ensure_survives_logout()
         with lock_installation(self.folder):
             if settings is not None and self._write_settings(files, settings):
-                self.unapplied.touch()
+                self._require_restart()
             if "join_token_file" in files:
                 (self._get_data_dir() / "node-token").unlink(missing_ok=True)
             wheel, data = (wheel, files[wheel]) if wheel else self._build_wheel_from_installed_release(release)
@@ -188,7 +197,7 @@ class NodeInstallation:
             self.service.install()
             self._delete_old_releases(release)
             if self.service.is_migrating_to_systemd():
-                self.unapplied.touch()
+                self._require_restart()
         return {"changed": self.unapplied.exists()}
 
     def switch_release(self, files: Mapping[str, bytes], release: str, restart: bool) -> dict[str, Any]:
@@ -197,7 +206,7 @@ class NodeInstallation:
         In the response, `before` is the release to roll back to: the running release or, if the node does not respond,
         the last release with which it became ready.
         """
-        if not (self.folder / "releases" / release / "complete").exists():
+        if not (self.folder / "releases" / release / RELEASE_MARKER).exists():
             raise ServiceFailed(f"release {release} is not installed in {self.folder}")
         is_working = not self.current.is_symlink() or self._query_local_node("ready") is not None
         if is_working or not self.proven.is_symlink():
@@ -304,10 +313,16 @@ class NodeInstallation:
         return dict(responses[1])
 
     def read_recent_log(self, files: Mapping[str, bytes]) -> dict[str, Any]:
-        """Return the last lines of the node log."""
+        """Return the last lines of the node log, followed by an error if the installation is damaged."""
         lines = self.service.read_last_log_lines()
         if not lines and self.service.kind != "process" and self._query_local_node("ready") is None:
             lines = self.service.run_node_to_capture_startup_errors()
+        is_release_damaged = self.current.exists() and not is_release_intact(self.current)
+        if is_release_damaged or list_damaged_packages(self.folder / "env"):
+            lines.append(
+                f"ringrift-node: the installation in {self.folder} has empty or missing files; "
+                f"repair it with `ringrift-node fleet install {self.name}`"
+            )
         return {"lines": lines[-8:]}
 
     # --- Steps of the `prepare` request -------------------------------------------------------------
@@ -324,21 +339,24 @@ class NodeInstallation:
             merged.setdefault("advertise", old_address)
         for name, data in files.items():
             if name == REVOCATION_LIST:
-                write_private_file(self.folder / name, data)
+                write_installed_file(self.folder / name, data)
             elif not name.endswith(".whl"):
-                changed |= write_private_file(self.folder / name, data)
+                changed |= write_installed_file(self.folder / name, data)
                 merged[name] = str(self.folder / name)
         # A value of None removes the setting.
         lines = [
             f"{name} = {format_toml_value(value)}\n" for name, value in sorted(merged.items()) if value is not None
         ]
-        return write_private_file(path, "".join(lines).encode()) or changed
+        return write_installed_file(path, "".join(lines).encode()) or changed
 
     def _install_wheel_as_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
         release_dir = self.folder / "releases" / release
         self._install_wheel_dependencies(data, wheel, extras)
-        if (release_dir / "complete").exists():
+        if is_release_intact(release_dir):
             return
+        if release == self.current.resolve().name:
+            self._require_restart()
+        withdraw_marker(release_dir / RELEASE_MARKER)
         shutil.rmtree(release_dir, ignore_errors=True)
         python = str(self.folder / "env" / "bin" / "python")
         run_command(python, "-m", "venv", "--without-pip", str(release_dir))
@@ -351,7 +369,7 @@ class NodeInstallation:
         (site_packages / "libraries.pth").write_text(f"import site; site.addsitedir({libraries!a})\n")
         (release_dir / "bin" / "ringrift-node").write_text(COMMAND)
         (release_dir / "bin" / "ringrift-node").chmod(0o755)
-        (release_dir / "complete").touch()
+        publish_directory(release_dir, marker=release_dir / RELEASE_MARKER)
 
     def _build_wheel_from_installed_release(self, release: str) -> tuple[str, bytes]:
         """Return the file name and content of a wheel of an installed release, from which pip installs its extras."""
@@ -365,10 +383,13 @@ class NodeInstallation:
         return f"{records[0].parent.stem}-py3-none-any.whl", buffer.getvalue()
 
     def _install_wheel_dependencies(self, data: bytes, wheel: str, extras: str) -> None:
+        environment = VirtualEnvironment(self.folder / "env", self._get_cuda_visible_devices())
+        if environment.unregister_damaged_packages():
+            self._require_restart()
         path = self.folder / wheel
         try:
             path.write_bytes(data)
-            VirtualEnvironment(self.folder / "env", self._get_cuda_visible_devices()).install(path, extras)
+            environment.install(path, extras)
         finally:
             path.unlink(missing_ok=True)
 
@@ -388,6 +409,8 @@ class NodeInstallation:
         )
         for path in newest_first[RETAINED_RELEASES:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
+                with suppress(OSError):
+                    withdraw_marker(path / RELEASE_MARKER)
                 shutil.rmtree(path, ignore_errors=True)
 
 
@@ -403,18 +426,6 @@ def read_optional_text(path: Path) -> str:
         return path.read_text(encoding="utf-8-sig", errors="replace").strip()
     except (FileNotFoundError, NotADirectoryError):
         return ""
-
-
-def write_private_file(path: Path, data: bytes) -> bool:
-    """Atomically write a file that only the current user can read. Return whether its content changed."""
-    if path.exists() and path.read_bytes() == data:
-        return False
-    new = path.with_name(f"{path.name}.new")
-    # Without O_SYNC, a power failure after the rename can leave an empty token or key.
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_SYNC, 0o600), "wb") as file:
-        file.write(data)
-    new.replace(path)
-    return True
 
 
 def list_process_command_lines() -> Iterator[bytes]:

@@ -15,6 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from executors.storage.publishing import publish_directory, sync_name
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
     handle_request,
@@ -56,14 +57,17 @@ os._exit(0)
 
 
 def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
-    """Install the interpreter unless it is already installed. `files` may contain a pip wheel. Raises ServiceFailed."""
+    """Install the interpreter unless a working one exists. `files` may contain a pip wheel. Raises ServiceFailed."""
     if sys.platform != "linux":
         raise ServiceFailed(f"nodes require Linux, but this machine runs {sys.platform}")
     folder = resolve_node_directory(root, name)
     prefix = folder / DIRECTORY
     with lock_installation(folder):
         if (prefix / COMPLETE).exists():
-            return {}
+            if _is_interpreter_working(prefix):
+                return {}
+            (prefix / COMPLETE).replace(prefix / UNFINISHED)
+            sync_name(prefix / UNFINISHED)
         if (prefix / UNFINISHED).exists():
             shutil.rmtree(prefix)
         elif prefix.exists() and any(prefix.iterdir()):
@@ -71,6 +75,7 @@ def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) ->
         require_free_disk_space(folder, REQUIRED_BYTES)
         prefix.mkdir(exist_ok=True)
         (prefix / UNFINISHED).touch()
+        sync_name(prefix / UNFINISHED)
         try:
             _download_python(files, prefix)
         except ServiceFailed as error:
@@ -78,8 +83,19 @@ def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) ->
                 f"cannot install Python {VERSION}: {error}; the installation needs access to PyPI and conda-forge. "
                 "Alternatively, install Python 3.11 or newer with venv yourself and specify it with --python"
             ) from error
-        (prefix / UNFINISHED).rename(prefix / COMPLETE)
+        publish_directory(prefix, marker=prefix / COMPLETE)
+        (prefix / UNFINISHED).unlink()
     return {}
+
+
+def _is_interpreter_working(prefix: Path) -> bool:
+    # An emptied module can still be imported, so the check uses a name from each module.
+    check = "import ensurepip, sqlite3, ssl, venv; ensurepip.version, sqlite3.connect, ssl.SSLContext, venv.create"
+    try:
+        run_command(str(prefix / "bin" / "python3"), "-I", "-c", check)
+    except (ServiceFailed, OSError):
+        return False
+    return True
 
 
 def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:

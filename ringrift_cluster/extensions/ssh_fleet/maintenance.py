@@ -19,12 +19,14 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
+from executors.storage.publishing import publish_directory, sync_name
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
     handle_request,
     lock_installation,
     require_free_disk_space,
     run_command,
+    write_installed_file,
 )
 from ringrift_cluster.fleet.on_machine import (
     POLL_INTERVAL_S,
@@ -32,7 +34,6 @@ from ringrift_cluster.fleet.on_machine import (
     NodeInstallation,
     list_process_command_lines,
     read_optional_text,
-    write_private_file,
 )
 
 PROBE_TIMEOUT_S = 3.0
@@ -49,6 +50,7 @@ UNINSTALLED = "uninstalled"
 PROGRAM_ENTRIES = (
     *("current", "current.new", "proven", "proven.new", "releases", "env", "python", "start", "keep", "keep.pid"),
     *("keep.log", "node.pid", "unapplied", "node.toml.new", UPLOADED_BACKUP, REVOCATION_LIST),
+    *("start.new", "keep.new", "unapplied.partial"),
 )
 DATA_ENTRIES = ("data", "node.log", "node.log.1")
 
@@ -161,6 +163,7 @@ class NodeMaintenanceHandler(NodeInstallation):
             return {"archive": ""}
         archive = raft.with_name(f"raft.removed-{time.strftime('%Y%m%d-%H%M%S')}-{os.urandom(2).hex()}")
         raft.rename(archive)
+        sync_name(archive)
         return {"archive": str(archive)}
 
     def write_voter_list(self, files: Mapping[str, bytes], voters: Sequence[str]) -> dict[str, Any]:
@@ -179,9 +182,9 @@ class NodeMaintenanceHandler(NodeInstallation):
         with lock_installation(self.folder):
             for name in ("tls_key", "tls_cert"):
                 if name in files and (path := self._get_path_from_setting(name)):
-                    write_private_file(path, files[name])
+                    write_installed_file(path, files[name])
             if REVOCATION_LIST in files and (ca := self._get_path_from_setting("tls_ca")):
-                write_private_file(ca.with_suffix(".crl"), files[REVOCATION_LIST])
+                write_installed_file(ca.with_suffix(".crl"), files[REVOCATION_LIST])
         deadline = time.monotonic() + RELOAD_TIMEOUT_S
         while (
             "tls_cert" in files and self.service.get_node_pid() and not self._is_serving_certificate(files["tls_cert"])
@@ -225,13 +228,11 @@ class NodeMaintenanceHandler(NodeInstallation):
                 run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", "restore", str(backup), *options)
             except (ServiceFailed, OSError):
                 if archive and not (data_dir / "raft").exists():
-                    Path(archive).rename(data_dir / "raft")
+                    publish_directory(Path(archive), rename_to=data_dir / "raft")
                 raise
             finally:
                 backup.unlink(missing_ok=True)
-            descriptor = os.open(data_dir / "raft" / RESTORE_ID, os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o600)
-            with os.fdopen(descriptor, "wb") as marker:
-                marker.write(restore_id.encode())
+            publish_directory(data_dir / "raft", marker=data_dir / "raft" / RESTORE_ID, content=restore_id.encode())
         return {"archive": archive}
 
     def uninstall_node(self, files: Mapping[str, bytes], setting_names: Sequence[str], purge: bool) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from executors.machine import torch_builds
+from executors.storage import durable_files, paced_writes, publishing
 from ringrift_cluster.extensions.ssh_client.login import (
     HostUnreachable,
     RevokedKey,
@@ -28,7 +29,7 @@ from ringrift_cluster.extensions.ssh_client.login import (
     log_in,
 )
 from ringrift_cluster.extensions.ssh_fleet import maintenance
-from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
+from ringrift_cluster.fleet import installation_damage, libraries, node_service, on_machine, private_python
 from ringrift_cluster.fleet.wheel import read_bundled_pip_wheel
 from statemachine.settings import Machine
 
@@ -47,8 +48,9 @@ FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
-_MODULES = (torch_builds, node_service, libraries, on_machine, maintenance)
-_BOOTSTRAP_MODULES = (node_service, private_python)
+_SHARED_MODULES = (durable_files, paced_writes, publishing, node_service)
+_MODULES = (*_SHARED_MODULES, torch_builds, installation_damage, libraries, on_machine, maintenance)
+_BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
 _LOAD = """
 import sys, types
 for name, text in {texts!r}.items():
@@ -314,7 +316,9 @@ def _build_remote_python_command(pythons: Sequence[str], check: str, private_pre
     """
     script = f"set -- {' '.join(pythons)}; "
     if private_prefix:
-        script += f'[ -e {private_prefix}/{private_python.COMPLETE} ] && set -- {private_prefix}/bin/python3 "$@"; '
+        # The shell runs an emptied interpreter as a script, which would pass every check.
+        python = f"{private_prefix}/bin/python3"
+        script += f'[ -e {private_prefix}/{private_python.COMPLETE} ] && [ -s {python} ] && set -- {python} "$@"; '
     script += (
         "for python; do "
         f'"$python" -c {shlex.quote(check)} </dev/null >/dev/null 2>&1 && '

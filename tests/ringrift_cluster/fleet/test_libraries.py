@@ -165,12 +165,40 @@ def test_only_regular_files_inside_an_archive_are_extracted(tmp_path: Path) -> N
     assert {path.name for path in tmp_path.rglob("*")} == {"tree", "package", "module.py"}
 
 
-def test_only_an_unfinished_interpreter_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.long("test-slow")
+def test_an_environment_of_empty_files_is_repaired(release: Path, tmp_path: Path) -> None:
+    environment = VirtualEnvironment(tmp_path / "env", "", lambda line: None)
+    environment.install(release, "workloads")
+    for path in (tmp_path / "env").rglob("*"):
+        if path.is_file() and not path.is_symlink():
+            path.write_bytes(b"")
+    assert environment.unregister_damaged_packages()
+    environment.install(release, "workloads")
+    assert [path.read_text() for path in tmp_path.glob("env/lib/*/*/torch.py")] == [FAKE_TORCH]
+    assert [path.stem for path in tmp_path.glob("env/lib/*/*/nvidia_ml_py*")] == ["nvidia_ml_py-1"]
+    assert not environment.unregister_damaged_packages()
+
+
+def test_only_packages_that_have_lost_data_are_unregistered(tmp_path: Path) -> None:
+    site = tmp_path / "lib/python3.11/site-packages"
+    records = {"damaged": "emptied,,9", "first": "shared,,9", "second": "shared,,0", "trimmed": "deleted,,9"}
+    for name, record in records.items():
+        (site / f"{name}.dist-info").mkdir(parents=True)
+        (site / f"{name}.dist-info/RECORD").write_text(record)
+    (site / "emptied").touch()
+    (site / "shared").touch()
+    assert VirtualEnvironment(tmp_path, "", lambda line: None).unregister_damaged_packages()
+    assert {path.stem for path in site.glob("*.dist-info")} == {"first", "second", "trimmed"}
+
+
+def test_only_an_unfinished_or_damaged_interpreter_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     downloads = []
 
     def download(files: object, prefix: Path) -> None:
         downloads.append({path.name for path in prefix.iterdir()})
         (prefix / "bin").mkdir()
+        (prefix / "bin/python3").write_text("#!/bin/sh\n")
+        (prefix / "bin/python3").chmod(0o755)
         if len(downloads) == 1:
             raise ServiceFailed("no network")
 
@@ -180,6 +208,9 @@ def test_only_an_unfinished_interpreter_is_replaced(tmp_path: Path, monkeypatch:
     for _ in range(2):
         private_python.ensure_python_installed({}, str(tmp_path), "n")
     assert downloads == [{private_python.UNFINISHED}] * 2
+    (tmp_path / "n/python/bin/python3").write_text("")
+    private_python.ensure_python_installed({}, str(tmp_path), "n")
+    assert downloads == [{private_python.UNFINISHED}] * 3
 
     foreign = tmp_path / "other" / private_python.DIRECTORY / "notes"
     foreign.parent.mkdir(parents=True)

@@ -115,6 +115,29 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
     assert mentions(told[0], node.folder)
 
 
+@pytest.mark.system
+def test_a_damaged_release_is_reported_and_replaced_but_an_edited_release_is_kept(node: NodeInstallation) -> None:
+    made = wheel_of("1.0")
+    prepare(node, made, {"port": 1})
+    node.switch_release({}, made.release, restart=False)
+    node.unapplied.unlink()
+    (module,) = node.current.glob("lib/*/site-packages/ringrift_cluster/fleet/on_machine.py")
+    source = module.read_bytes()
+    module.write_text("# edited")
+    assert not prepare(node, made)
+    assert module.read_text() == "# edited"
+    for path in (module, *node.current.glob("lib/*/*/*/RECORD"), node.current / "pyvenv.cfg"):
+        content = path.read_bytes()
+        path.write_bytes(b"")
+        assert node.collect_machine_info({})["next_release"] == ""
+        path.write_bytes(content)
+    module.write_bytes(source[:4096])
+    assert "fleet install n" in node.read_recent_log({})["lines"][-1]
+    assert prepare(node, made)
+    assert module.read_bytes() == source
+    assert node.collect_machine_info({})["next_release"] == made.release
+
+
 def test_a_disk_without_room_is_named_before_anything_is_installed(
     node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

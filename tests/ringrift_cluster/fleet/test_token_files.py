@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from executors.storage import durable_files
+from executors.storage import durable_files, publishing
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.fleet.on_machine import write_private_file
+from ringrift_cluster.fleet.node_service import write_installed_file
 from ringrift_cluster.fleet.token_files import create_operator_token, create_token_file
 from ringrift_cluster.protocol.tokens import NewToken
 from statemachine.types import Scope
@@ -24,11 +24,12 @@ def syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, di
     """Record the inode of each sync, and the files in `tmp_path` at that time."""
     records = []
 
-    def record_sync(descriptor: int) -> None:
+    def record_sync(descriptor: int, flush_drive: bool = True) -> None:
         files = {path.name: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()}
         records.append((os.fstat(descriptor).st_ino, files))
 
     monkeypatch.setattr(durable_files, "sync_descriptor", record_sync)
+    monkeypatch.setattr(publishing, "sync_descriptor", record_sync)
     return records
 
 
@@ -46,15 +47,7 @@ def test_the_operator_token_is_synced_before_and_after_its_rename(tmp_path: Path
     assert syncs[-1] == (tmp_path.stat().st_ino, {path.name: b"secret\n"})
 
 
-def test_the_installer_writes_a_token_synchronously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    open_descriptor, opened_flags = os.open, []
-
-    def record_open(path: Path, flags: int, mode: int) -> int:
-        opened_flags.append(flags)
-        return open_descriptor(path, flags, mode)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "open", record_open)
-        write_private_file(tmp_path / "token", b"secret")
-    assert [flags & os.O_SYNC for flags in opened_flags] == [os.O_SYNC]
-    assert (tmp_path / "token").read_bytes() == b"secret"
+def test_the_installer_syncs_a_token_before_and_after_its_rename(tmp_path: Path, syncs: list[Any]) -> None:
+    path = tmp_path / "token"
+    write_installed_file(path, b"secret")
+    assert syncs == [(path.stat().st_ino, {"token.new": b"secret"}), (tmp_path.stat().st_ino, {"token": b"secret"})]
