@@ -64,6 +64,9 @@ test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers t
 test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
 	$(ISOLATED) tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
 
+test-power-cuts: $(STAMP) ## lose the page cache of a loop device after builds, installations and saves; needs root
+	$(LONG_PYTEST) --long test-power-cuts tests/system/power_cuts $(ARGS)
+
 # Each busy loop ends with the shell of the recipe.
 test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop at the first failure (REPEAT=20 LOAD=2)
 	@for process in $$(seq $(LOAD)); do while kill -0 $$$$ 2>/dev/null; do :; done & done; \

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from ringrift_cluster.fleet.node_service import SYSTEMD_RUNTIME_DIR
 from tests.system.nemesis import network
+from tests.system.power_cuts import loop_disk
 
 ROOT = Path(__file__).resolve().parents[3]
 MAKEFILES = (ROOT / "Makefile", ROOT / "tests" / "long_checks.mk")
@@ -100,6 +101,7 @@ def build_release_plan(commit: str) -> Plan:
     processes = (
         define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
         define_check("test-chaos", network.missing, SEED=seed, ITEMS=200, JOBS=1),
+        define_check("test-power-cuts", loop_disk.find_missing_requirement),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
         define_check("test-fleet-lifecycle", require_no_systemd, require_programs("sshd"), JOBS=1),
         define_check("test-tutorials", require_root, require_programs("unshare", "nsenter", "ip", "curl")),
