@@ -114,7 +114,7 @@ def open_node_resources(
     start_pool = ThreadPoolExecutor(2, "agent-starts")
     projects = caches = None
     if driver is None:
-        driver = LocalDriver(data_dir, disk_pool, start_pool, boot_id)
+        driver = LocalDriver(data_dir, disk_pool, start_pool, boot_id, blobs.working_copies)
         caches = JobCacheUsage(data_dir / job_cache.CACHES_DIR, disk_pool, clock)
         projects = ProjectBuildCache(
             data_dir / "projects",

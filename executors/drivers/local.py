@@ -19,6 +19,7 @@ from executors.process import job_cache, kill_evidence, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
+from executors.storage.working_copies import WorkingCopies
 from executors.threads import run_in_thread_pool
 from statemachine.settings.templates import Template
 
@@ -26,11 +27,14 @@ from statemachine.settings.templates import Template
 class LocalDriver:
     """Runs jobs as local processes. `disk` and `starts` are thread pools for large files and for job startup."""
 
-    def __init__(self, data_dir: Path, disk: Executor, starts: Executor, boot_id: str = "") -> None:
+    def __init__(
+        self, data_dir: Path, disk: Executor, starts: Executor, boot_id: str = "", copies: WorkingCopies | None = None
+    ) -> None:
         self.boot_id = boot_id or host.boot_id()
         self._data_dir = data_dir
         self._disk = disk
         self._starts = starts
+        self._copies = copies
 
     def is_reachable(self) -> bool:
         return True
@@ -59,7 +63,9 @@ class LocalDriver:
     async def populate_job_dir(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        populate_task = asyncio.ensure_future(run_in_thread_pool(self._starts, folder.populate, files, template, True))
+        populate_task = asyncio.ensure_future(
+            run_in_thread_pool(self._starts, folder.populate, files, template, True, self._copies)
+        )
         try:
             await asyncio.shield(populate_task)
         except asyncio.CancelledError:
@@ -127,4 +133,6 @@ class LocalDriver:
         return collect.run_result_command(folder, template.result)
 
     async def delete_job_files(self, folder: JobDir, *, checkpoint: str = "") -> None:
+        if self._copies is not None:
+            await run_in_thread_pool(self._disk, self._copies.reclaim_job_copies, folder.path)
         await run_in_thread_pool(self._disk, folder.delete_all_but_logs, checkpoint=checkpoint)

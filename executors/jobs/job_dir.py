@@ -2,7 +2,7 @@
 
     <data>/jobs/<job>-<fence>/    restarts of the job use <job>-<fence>.1, then .2 and so on
         spec.json                 the work item, parameters, inputs, seed, GPUs and fencing token
-        inputs/NAME               links to verified artifacts; SQLite databases are copied
+        inputs/NAME               the job's copies of verified artifacts; see `input_files`
         inputs-PREFIX.txt         paths of the inputs whose names start with PREFIX
         out/                      the job's output files
         tree/, home/, tmp/        a copy of the source tree and private directories, if the template requests them
@@ -42,6 +42,7 @@ from executors.process import control as process_control
 from executors.storage.errors import FileTooLarge
 from executors.storage.file_copies import remove_tree
 from executors.storage.store import BlobStore
+from executors.storage.working_copies import WorkingCopies
 from executors.text import decoder_errors, lenient_json
 from executors.types import Progress
 from statemachine.errors import UNDECODABLE
@@ -148,10 +149,12 @@ class JobDir:
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
         return templates.JobPaths(program.folder, program.python, inputs, lists, program.cache)
 
-    def populate(self, files: Mapping[str, Path], template: Template, stored: bool = False) -> None:
-        """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.
+    def populate(
+        self, files: Mapping[str, Path], template: Template, stored: bool = False, copies: WorkingCopies | None = None
+    ) -> None:
+        """Create the job's subdirectories and copy its inputs. `files` maps input names to verified files.
 
-        `stored` means that the files belong to the artifact store. Raises ProgramNotInstalled, OSError and ValueError.
+        See `place_inputs_in_job_dir` for the other parameters. Raises ProgramNotInstalled, OSError and ValueError.
         """
         private = environment.build_private_dir_env_variables(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / id_to_file_name(self.work)
@@ -160,7 +163,11 @@ class JobDir:
         )
         checkpoint_archive.move_old_marker(checkpoint)
         place_inputs_in_job_dir(
-            self.path, templates.add_input_extension_aliases(template, files), state=template.state, stored=stored
+            self.path,
+            templates.add_input_extension_aliases(template, files),
+            state=template.state,
+            stored=stored,
+            copies=copies,
         )
 
     @property

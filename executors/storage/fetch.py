@@ -257,7 +257,7 @@ class ArtifactDownloader:
         store's quota is not fetched. Raises FetchFailed and OSError.
         """
         async with self.blobs.fetching.setdefault(digest, asyncio.Lock()):
-            path = await self.blobs.run_in_thread(self.blobs.touch, digest)
+            path = await self.blobs.run_in_thread(self.blobs.touch_if_intact, digest)
             if path is None:
                 partial_path = self.blobs.get_fetch_path(digest)
                 slots = (self.large_file_slots, self.slots) if is_large_file(size_bytes) else (self.slots,)

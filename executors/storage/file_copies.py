@@ -6,9 +6,11 @@ This file is also sent to SSH hosts, so it must run on Python 3.8 with only the 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import platform
 import shutil
+import sys
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -17,6 +19,8 @@ from executors.storage.paced_writes import copy_scratch_file, copy_scratch_file_
 
 #: The header at the start of every SQLite database.
 SQLITE_HEADER = b"SQLite format 3\0"
+#: The Linux request that creates a reflink.
+_FICLONE = 0x40049409
 
 
 class ProgramNotInstalled(Exception):  # noqa: N818
@@ -64,18 +68,23 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
             link.symlink_to(environment)
 
 
-def link_or_copy_input(source: Path, target: Path) -> None:
-    """Link a stored file into a job directory, or copy it if it is a SQLite database. Raises OSError.
+def is_sqlite_database(path: Path) -> bool:
+    """Return whether a file starts like a SQLite database. Raises OSError."""
+    with path.open("rb") as file:
+        return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
 
-    A program that only queries a database may still modify it, for example by changing the journal mode or creating a
-    missing table. Through a hard link, that would corrupt the stored artifact.
+
+def clone_file(source: Path, target: Path) -> bool:
+    """Create a reflink, a copy that shares its disk blocks until written. Return False if that is not supported.
+
+    Raises OSError, also if `target` exists.
     """
-    with source.open("rb") as file:
-        is_database = file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
-    if is_database:
-        _copy_file_atomically(source, target)
-    else:
-        link_or_copy(source, target)
+    if sys.platform == "linux":
+        with source.open("rb") as original, target.open("xb") as clone, contextlib.suppress(OSError):
+            fcntl.ioctl(clone, _FICLONE, original.fileno())
+            return True
+        target.unlink()
+    return False
 
 
 def link_or_copy(source: Path, target: Path) -> None:

@@ -1,9 +1,10 @@
 """A content-addressed file store, in which each file is named by its SHA-256 digest.
 
-    <root>/ab/abcdef...       a complete, verified, read-only file; its mtime is the time of its last use
+    <root>/ab/abcdef...       a complete, verified, read-only file; its mtime is its last use; see `verified_marks`
     <root>/ab/abcdef....json  the file's metadata; see `ownership`, which also covers cluster and orphans/
     <root>/partial/...        files being written, fetched or received; interrupted fetches resume from here
     <root>/spare-space        see `spare_space`
+    <root>/working-copies/    see `working_copies`
     <root>/quarantine/...     corrupt copies, kept temporarily for inspection
 
 A file gets its final name through a single rename after it has been verified and synced. It never changes afterwards.
@@ -31,11 +32,14 @@ from threading import Lock
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
+from executors.storage import verified_marks
 from executors.storage.disk_errors import is_out_of_space_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
+from executors.storage.integrity import StoreIntegrity, require_unchanged_file
 from executors.storage.paced_writes import copy_scratch_file, write_back_in_steps
 from executors.storage.reservations import DiskReservations, NoRoom, Reservation
 from executors.storage.waiting_jobs import WaitingJobs
+from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 from executors.storage.writers import BlobWriter
 from executors.threads import run_in_thread_pool
 
@@ -81,6 +85,8 @@ class BlobStore:
         self.partial = root / "partial"
         self.partial.mkdir(parents=True, exist_ok=True)
         self.reservations = DiskReservations(self.partial, compute_threshold_bytes, protected_bytes)
+        self.working_copies = WorkingCopies(root / WORKING_COPIES_DIR, self._measure_room_for_working_copies)
+        self.integrity = StoreIntegrity(self.quarantine)
         #: Tries to free the disk space for a partial file of a given size. Set while the storage service runs.
         self.free_space_for_file: Callable[[Path, int], Awaitable[None]] | None = None
         #: Deletes forgotten files and spare games, so that so many more bytes fit. Set by the storage service.
@@ -110,6 +116,10 @@ class BlobStore:
         #: The files that the cluster has listed since they were last stored, so that no result waits to register them.
         #: Metadata files cannot replace this set: a full disk refuses them, and they survive a new upload of a file.
         self._once_listed: set[str] = set()
+
+    def _measure_room_for_working_copies(self) -> int:
+        # Leave a margin, so that the job's first output does not make the disk low.
+        return self.reservations.measure_room_bytes() - self.reservations.measure_min_free_bytes() // 4
 
     async def run_in_thread(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a blocking call on the store's threads."""
@@ -172,15 +182,22 @@ class BlobStore:
         path = self.path(digest)
         if path is not None:
             with contextlib.suppress(FileNotFoundError):
-                os.utime(path)
+                if not verified_marks.record_use(path):
+                    self.integrity.unverified.add(digest)
         return path
 
+    def touch_if_intact(self, digest: str) -> Path | None:
+        """Like `touch`, for a reader that does not verify the file. A file that was changed is quarantined."""
+        return self.touch(digest) if self.integrity.verify_or_quarantine(self.path_for_digest(digest)) else None
+
     def list_stored_files(self) -> list[StoredFile]:
-        """Scan the store and return all files."""
+        """Scan the store and return all files. Unverified files are noted for the scrubber."""
         files = []
         for path in self._iter_stored_paths():
             with contextlib.suppress(FileNotFoundError):
                 file_stat = path.stat()
+                if not verified_marks.is_verified(file_stat):
+                    self.integrity.unverified.add(path.name)
                 files.append(StoredFile(path.name, file_stat.st_size, file_stat.st_mtime, file_stat.st_nlink > 1))
         return files
 
@@ -237,32 +254,36 @@ class BlobStore:
     def add_local_file(self, source: Path) -> tuple[str, int]:
         """Hash a local file, link it into the store, and return its digest and size. Raises OSError.
 
-        Do not modify the source afterwards, because the stored file may be a hard link to it.
+        Do not modify the source afterwards, because the stored file may be a hard link to it. A source that has
+        another name, for example in a job's cache, is copied instead.
         """
         with source.open("rb") as file:
+            hashed_status = os.fstat(file.fileno())
             digest = hashlib.file_digest(file, "sha256").hexdigest()
-            size = os.fstat(file.fileno()).st_size
             if not self.keep_file_if_already_stored(digest):
-                self._link_or_copy_into_store(source, digest, size)
-        return digest, size
+                self._link_or_copy_into_store(source, digest, hashed_status)
+        return digest, hashed_status.st_size
 
-    def _link_or_copy_into_store(self, source: Path, digest: str, size_bytes: int) -> None:
+    def _link_or_copy_into_store(self, source: Path, digest: str, hashed_status: os.stat_result) -> None:
         partial = self.partial / f"adopt-{digest}-{os.getpid()}-{time.monotonic_ns()}"
         with contextlib.closing(self.reservations.open(partial, is_result=True)) as reservation:
             try:
-                try:
-                    os.link(source, partial)
-                except OSError:
-                    reservation.grow(size_bytes)
+                if source.stat().st_nlink == 1:
+                    with contextlib.suppress(OSError):
+                        os.link(source, partial)
+                if not partial.exists():
+                    reservation.grow(hashed_status.st_size)
                     copy_scratch_file(source, partial)
                 write_back_in_steps(partial)
+                require_unchanged_file(source, hashed_status)
                 self.add_verified_file(partial, digest)
             except OSError:
                 partial.unlink(missing_ok=True)
                 raise
 
     def keep_file_if_already_stored(self, digest: str) -> bool:
-        """Return whether the store already has the file, and cancel any pending deletion of it."""
+        """Return whether the store already has the file intact, and cancel any pending deletion of it."""
+        self.integrity.verify_or_quarantine(self.path_for_digest(digest))
         with self._namespace_lock:
             self._deleting.discard(digest)
             self._once_listed.discard(digest)
@@ -303,6 +324,7 @@ class BlobStore:
         """
         finals = {digest: self.path_for_digest(digest) for digest in partials}
         for partial in partials.values():
+            verified_marks.mark_as_verified(partial)
             with partial.open("rb", buffering=0) as file:
                 sync_descriptor(file.fileno())
         directories = {final.parent for final in finals.values()}
@@ -332,7 +354,7 @@ class BlobStore:
             with self.path_for_digest(digest).open("rb", buffering=0) as file:
                 if os.fstat(file.fileno()).st_size > max_bytes:
                     return None
-                os.utime(file.fileno())
+                self.touch(digest)
                 return file.readall()
         except OSError:
             return None
@@ -416,6 +438,7 @@ class BlobStore:
         try:
             with self._namespace_lock:
                 self.path_for_digest(digest).rename(quarantine_path)
+                self.used_bytes -= quarantine_path.stat().st_size
                 self.file_count -= 1
         except FileNotFoundError:
             return None

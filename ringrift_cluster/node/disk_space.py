@@ -39,7 +39,7 @@ def free_space_before_node_starts(config: NodeConfig) -> None:
 
 
 def free_space_without_cluster(data_dir: Path, blobs: BlobStore) -> None:
-    """On a low disk, delete idle partial files, then unused job caches. If it is still full, delete the spare file.
+    """On a low disk, delete idle partial files, working copies and job caches. If still full, delete the spare file.
 
     Blocks. Raises OSError.
     """
@@ -53,6 +53,7 @@ def free_space_without_cluster(data_dir: Path, blobs: BlobStore) -> None:
         return blobs.reservations.measure_room_bytes() < 0 or is_full()
 
     blobs.reservations.delete_idle_partial_files(is_low)
+    blobs.working_copies.delete_while(is_low)
     job_cache.delete_caches_while(data_dir / job_cache.CACHES_DIR, is_low)
     if is_full():
         get_spare_file_path(blobs).unlink(missing_ok=True)

@@ -23,8 +23,39 @@ pytestmark = pytest.mark.system
 
 
 def spoil(path: Path) -> None:
+    """Corrupt a file as a failing disk does, without changing its modification time."""
+    status = path.stat()
+    overwrite(path)
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def overwrite(path: Path) -> None:
     path.chmod(0o644)
-    path.write_bytes(b"?" + path.read_bytes()[1:])
+    path.write_bytes(path.read_bytes()[::-1])
+
+
+@pytest.mark.parametrize("is_found_by_job", [False, True])
+def test_overwritten_files_are_repaired_or_withdrawn_before_the_periodic_verification(
+    tmp_path: Path, is_found_by_job: bool
+) -> None:
+    async def go(made: StorageSite) -> None:
+        one, other = made.node("one"), made.node("other")
+        data = os.urandom(100)
+        replicated = one.create_artifact(data)
+        other.create_artifact(data)
+        last_copies = [one.create_artifact(os.urandom(100)) for _ in range(3)]
+        for digest in (replicated, *last_copies):
+            overwrite(one.blobs.path_for_digest(digest))
+            if is_found_by_job:
+                assert one.blobs.touch_if_intact(digest) is None
+        async with run_storage_maintenance(one):
+            await wait_until_async(lambda: one.storage.status().quarantined == 4)
+            await wait_until_async(lambda: one.blobs.path(replicated))
+            await wait_until_async(lambda: made.artifact_row(replicated).holders == ("one", "other"))
+            await wait_until_async(lambda: not any(made.artifact_row(digest).holders for digest in last_copies))
+        assert one.blobs.path_for_digest(replicated).read_bytes() == data
+
+    run_storage_test(tmp_path, go)
 
 
 def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> None:

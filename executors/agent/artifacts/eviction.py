@@ -6,7 +6,8 @@ clusters' files as orphans, and stores metadata next to each listed file.
 Eviction runs when the store exceeds its quota. It first deletes unused job caches and then unused project builds, both
 of which count towards the quota. It then asks the cluster to release copies before deleting them. The cluster never
 releases the last copy of a file. Eviction also runs, with or without a quota, when the disk is low or a new file does
-not fit on it. Idle partial files are then deleted before the caches.
+not fit on it. Idle partial files are then deleted before the caches. Idle working copies, which also count
+towards the quota, are the cheapest to replace and go before any listed file or cache.
 
 Every eviction starts with the files that the cluster once listed and has since forgotten. Other unlisted files may be
 results that are about to be registered, so only the listing deletes them, after `blob_min_age_s`. Spare copies of
@@ -128,6 +129,7 @@ class ArtifactInventory:
         await self.restore_orphans_known_to_cluster()
         stored = await store.run_in_disk_pool(store.blobs.digests)
         await store.run_in_disk_pool(store.blobs.measure_used_bytes)
+        await store.run_in_disk_pool(store.blobs.working_copies.delete_expired_copies)
         self.listed_at_ms = self._clock.wall_ms()
         missing = sorted(digests.held - stored)
         unregistered = sorted((stored & digests.known) - digests.held)
@@ -221,6 +223,9 @@ class ArtifactInventory:
     async def evict(self, wanted_bytes: int = 0) -> None:
         """Evict files until another `wanted_bytes` fit within the quota, and until a low disk has recovered."""
         async with self._eviction_lock:
+            copies = self._store.blobs.working_copies
+            if copies.idle_bytes:
+                await self._store.run_in_disk_pool(copies.delete_while, lambda: copies.measure_room_bytes() < 0)
             await self._evict_spare_games(partial(self._measure_missing_headroom_bytes, wanted_bytes))
             await self._evict_to_quota(wanted_bytes)
             await self._recover_from_low_disk()
@@ -260,6 +265,8 @@ class ArtifactInventory:
         if caches is not None:
             await caches.shrink_to_limit(limit_bytes - blobs.used_bytes)
             limit_bytes -= caches.size_bytes
+        if blobs.working_copies.idle_bytes:
+            await self._store.run_in_disk_pool(blobs.working_copies.shrink_to_limit, limit_bytes - blobs.used_bytes)
         if (
             blobs.used_bytes <= limit_bytes
             or await self._store.run_in_disk_pool(blobs.measure_used_bytes) <= limit_bytes
@@ -358,6 +365,7 @@ class ArtifactInventory:
     async def _measure_store_and_cache_bytes(self) -> int:
         store = self._store
         total_bytes = await store.run_in_disk_pool(store.blobs.measure_used_bytes)
+        total_bytes += store.blobs.working_copies.idle_bytes
         if store.caches is not None:
             await store.caches.measure_if_due()
             total_bytes += store.caches.size_bytes
@@ -371,6 +379,7 @@ class ArtifactInventory:
             return measure_shortage_bytes() > 0
 
         await self._delete_forgotten_files()
+        await store.run_in_disk_pool(blobs.working_copies.delete_while, is_space_needed)
         await self._evict_spare_games(measure_shortage_bytes)
         await store.run_in_disk_pool(blobs.reservations.delete_idle_partial_files, is_space_needed, resumed)
         if store.caches is not None:

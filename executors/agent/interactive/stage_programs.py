@@ -127,7 +127,7 @@ async def prepare_stage_program(
 ) -> tuple[Template, Path]:
     """Fetch the input file and build the project. Return the template and the file path. Raises ProgramUnavailable."""
     try:
-        path = await resources.run_in_disk_pool(resources.store.blobs.touch, digest)
+        path = await resources.run_in_disk_pool(resources.store.blobs.touch_if_intact, digest)
         path = path or await resources.store.transfers.fetch(
             stage_program.file, partial(resources.replica.resolve_file_holders, digest)
         )

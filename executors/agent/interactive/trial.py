@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -29,6 +30,7 @@ from executors.results.progress import ProgressReader
 from executors.results.result_format import is_inside_out_dir
 from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled, remove_tree
+from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 from executors.text.files import InvalidTextError
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
@@ -126,7 +128,12 @@ class Trial:
             self.rendered = templates.render_job_command(template, spec, job, paths, program.environ)
             if command := self._work.command:
                 self.rendered = replace(self.rendered, argv=command.argv, env={**self.rendered.env, **command.env})
-            self.folder.populate(inputs, template, stored=original is not None)
+            if original is None:
+                self.folder.populate(inputs, template)
+            else:
+                # The downloaded window of a rerun may not fit on the disk twice.
+                copies = WorkingCopies(data_dir / WORKING_COPIES_DIR, lambda: shutil.disk_usage(data_dir).free // 2)
+                self.folder.populate(inputs, template, stored=True, copies=copies)
             if self.rendered.is_cache_required:
                 job_cache.create_cache(cache)  # A debugger runs the command without a shim.
             if original is not None and original.checkpoint is not None:

@@ -47,7 +47,16 @@ from executors.process import (
     tree_commit,
 )
 from executors.process import control as process_control
-from executors.storage import directory_archive, durable_files, file_copies, paced_writes, packed_tree, tar_extraction
+from executors.storage import (
+    directory_archive,
+    durable_files,
+    file_copies,
+    paced_writes,
+    packed_tree,
+    tar_extraction,
+    verified_marks,
+    working_copies,
+)
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.reservations import DiskReservations
 from executors.storage.waiting_jobs import WaitingJobs
@@ -220,6 +229,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
+    modules += [verified_marks, working_copies]
     modules += [direct_log, log_excerpt, stdio_choice]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
     modules += [boot_clock, job_processes, program_start, shim_files, shim_watchdog]

@@ -87,10 +87,10 @@ class FileTransfer:
             self._waiting_jobs.occupy_slots(start, self._transfers, ssh_host=self._host),
         ):
             for retries_left in reversed(range(MAX_TRANSFER_ATTEMPTS)):
-                remote_status = await self._call("have", digest=digest)
+                size = (await run_in_thread_pool(self._disk, path.stat)).st_size
+                remote_status = await self._call("have", digest=digest, within_s=_compute_hashing_timeout_s(size))
                 if remote_status["whole"]:
                     return
-                size = (await run_in_thread_pool(self._disk, path.stat)).st_size
                 is_first_attempt = retries_left == MAX_TRANSFER_ATTEMPTS - 1
                 resume_offset = compute_resume_offset(remote_status["partial"]) if is_first_attempt else 0
                 requests = (self._upload_chunk(path, offset) for offset in range(resume_offset, size, CHUNK_BYTES))

@@ -13,14 +13,19 @@ from executors.storage.fetch import FetchFailed
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 
+#: Verifying and copying inputs of this size can take seconds, so the job is reported as starting.
+LARGE_INPUTS_BYTES = 256 << 20
+
 
 async def fetch_inputs(runner: JobContext, prepared: PreparedJob) -> None:
     inputs, resources = runner.assignment.inputs, runner.resources
 
     def find_local_inputs() -> dict[str, Path]:
-        paths = {item.name: resources.store.blobs.touch(item.digest) for item in inputs}
+        paths = {item.name: resources.store.blobs.touch_if_intact(item.digest) for item in inputs}
         return {name: path for name, path in paths.items() if path is not None}
 
+    if sum(item.size_bytes for item in inputs) > LARGE_INPUTS_BYTES:
+        runner.report_starting()
     prepared.files = await resources.run_in_disk_pool(find_local_inputs) if inputs else {}
     missing = [item for item in inputs if item.name not in prepared.files]
     if missing:

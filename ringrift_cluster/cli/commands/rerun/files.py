@@ -106,6 +106,6 @@ def fetch_inputs(
         print_text(f"getting {format_count(len(files), 'input')} ({size})", err=True)
     paths = {file.name: downloads.fetch(file.digest) for file in files}
     for name, path in replacements.items():
-        # Inputs are hard links, through which the program could change the user's file. Directories are copied later.
+        # A large input may become a hard link, which must not lead to the user's file. Directories are copied later.
         paths[name] = path if path.is_dir() else Path(shutil.copy(path, tempfile.mkdtemp(prefix="input-", dir=run_dir)))
     return paths

@@ -8,6 +8,7 @@ job's shim runs in its own session, so losing the connection stops only the serv
     <root>/owner              the incarnation of the agent that may start jobs on this host
     <root>/jobs/NAME/...      a job directory, with the same layout as on a node
     <root>/checkpoints/...    checkpoint directories, shared by the jobs of a work item
+    <root>/working-copies/    the copies of input files that jobs have left unchanged
     <root>/job-caches/...     cache directories, with the same layout as on a node
     <root>/files/DIGEST       inputs, named by SHA-256 digest; DIGEST.partial is an incomplete upload
 """

@@ -16,10 +16,15 @@ from typing import Any
 from executors.jobs import checkpoint_archive
 from executors.process import control as process_control
 from executors.process import shim_files
+from executors.storage import verified_marks
+from executors.storage.durable_files import sync_descriptor
 from executors.storage.publishing import publish_file
+from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 
 #: Name of the checkpoint archive in a job directory.
 CHECKPOINT_ARCHIVE = "checkpoint.tar"
+#: Working copies leave the smaller of these free, which is a quarter more than the default low-disk threshold.
+MIN_FREE_FRACTION, MIN_FREE_BYTES = 0.125, 25 << 30
 
 
 class HostClaimedByOtherAgent(Exception):  # noqa: N818
@@ -37,6 +42,7 @@ class RemoteAgentDirectory:
         for directory in (self.path, self.files, self.checkpoints):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         process_control.ensure_private_dir(self.jobs)
+        self.working_copies = WorkingCopies(self.path / WORKING_COPIES_DIR, self._measure_room_for_working_copies)
         self._incarnation = -1
 
     def job_dir_path(self, name: str) -> Path:
@@ -57,6 +63,10 @@ class RemoteAgentDirectory:
         """Return the free and total bytes of the disk."""
         usage = shutil.disk_usage(self.path)
         return usage.free, usage.total
+
+    def _measure_room_for_working_copies(self) -> int:
+        free_bytes, total_bytes = self.measure_disk_space()
+        return free_bytes - min(int(total_bytes * MIN_FREE_FRACTION), MIN_FREE_BYTES)
 
     def claim(self, incarnation: int) -> None:
         """Take exclusive ownership of the host. Raises HostClaimedByOtherAgent if a newer agent has claimed it."""
@@ -138,11 +148,13 @@ class InputFileCache:
         self._root = root
 
     def get_upload_status(self, digest: str) -> dict[str, Any]:
-        """Report whether the host has the complete file, and the size of any partial upload."""
+        """Report whether the host has the file, and the size of any partial upload. Delete a changed file."""
         path = self._root.input_file_path(digest)
         if path.is_file():
-            os.utime(path)
-            return {"whole": True, "partial": 0}
+            if verified_marks.is_verified(path.stat()) or compute_sha256(path) == digest:
+                verified_marks.mark_as_verified(path, time.time_ns())
+                return {"whole": True, "partial": 0}
+            path.unlink()
         partial = path.with_suffix(".partial")
         return {"whole": False, "partial": partial.stat().st_size if partial.exists() else 0}
 
@@ -164,6 +176,9 @@ class InputFileCache:
         if compute_sha256(partial) != digest:
             partial.unlink()
             raise DigestMismatch(f"the uploaded file does not match its digest {digest}")
+        with partial.open("rb") as file:
+            sync_descriptor(file.fileno())  # The mark must not be more durable than the contents.
+        verified_marks.mark_as_verified(partial)
         partial.chmod(0o444)
         publish_file(partial, path)
         return {}
@@ -176,8 +191,9 @@ class InputFileCache:
                 status = path.stat()
                 entries.append((status.st_mtime, status.st_size, status.st_nlink, path))
         total = sum(size for _, size, _, _ in entries)
+        copied_files = self._root.working_copies.list_sources_in_use()
         for last_used, size, links, path in sorted(entries):
-            is_unused = links == 1  # A job directory has a hard link to each of its inputs.
+            is_unused = links == 1 and path not in copied_files
             is_stale_upload = path.suffix == ".partial" and now - last_used > max_partial_age_s
             if is_unused and (total > max_bytes or is_stale_upload):
                 path.unlink()

@@ -47,7 +47,7 @@ class JobRequestHandler:
         leave_out: Sequence[str] = (),
         state: bool = False,
     ) -> dict[str, Any]:
-        """Create a job directory, write its small text files, and link its inputs."""
+        """Create a job directory, write its small text files, and copy its inputs."""
         folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):
             if (folder / "order.json").exists():
@@ -64,7 +64,7 @@ class JobRequestHandler:
             for file, text in texts.items():
                 (folder / file).write_text(text)
             files = {file: self._root.input_file_path(digest) for file, digest in links.items()}
-            place_inputs_in_job_dir(folder, files, state=state, stored=True)
+            place_inputs_in_job_dir(folder, files, state=state, stored=True, copies=self._root.working_copies)
         return {"commit": commit}
 
     def start_shim(
@@ -135,6 +135,7 @@ class JobRequestHandler:
                 remaining_bytes -= len(data)
                 parts.append(data)
             statuses[name] = {"alive": alive, "files": files, "logs": logs}
+        self._free_disk_space_in_background()
         response = {
             "boot_id": self._boot_id,
             "boot_s": boot_clock.seconds_since_boot(),
@@ -142,6 +143,16 @@ class JobRequestHandler:
             "jobs": statuses,
         }
         return response, b"".join(parts)
+
+    def _free_disk_space_in_background(self) -> None:
+        """Delete idle working copies while the disk is low, without delaying the renewal of leases."""
+        copies = self._root.working_copies
+
+        def is_disk_low() -> bool:
+            return copies.measure_room_bytes() < 0
+
+        if copies.idle_bytes and is_disk_low():
+            threading.Thread(target=copies.delete_while, args=(is_disk_low,), daemon=True).start()
 
     def kill_job(self, name: str, pid: int, ticks: int, obey: bool) -> dict[str, Any]:
         """Kill a job through its shim. If `obey` is false, the shim ignores signals and is killed directly."""
@@ -162,6 +173,7 @@ class JobRequestHandler:
                 if running_shim := process_control.find_job_shim_process(folder, self._boot_id):
                     process_control.kill_shim_and_job(running_shim, folder, self._boot_id)
                 process_control.kill_leftover_processes(folder, self._boot_id)
+                self._root.working_copies.reclaim_job_copies(folder)
                 remove_tree(folder)
         if checkpoint:
             checkpoint_archive.delete_checkpoint_directory(self._root.checkpoint_dir_path(checkpoint))

@@ -175,6 +175,7 @@ class HostServer:
         job_cache.delete_expired_caches(caches_dir, time.time() - checkpoints_s)
         job_cache.shrink_caches_to_limit(caches_dir, job_cache.measure_cache_sizes(caches_dir), files_bytes)
         remaining_bytes = self.inputs.evict_unused_files(files_bytes, checkpoints_s)
+        self.root.working_copies.delete_expired_copies()
         delete_old_checkpoints(self.root, checkpoints_s)
         return {"files_bytes": remaining_bytes}
 

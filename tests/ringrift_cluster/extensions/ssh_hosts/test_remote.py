@@ -218,7 +218,7 @@ def test_a_packed_checkpoint_that_leads_out_of_its_directory_is_refused(post: Ho
             post.jobs.populate_job_dir("w-1", [], "", "w", "a" * 64, {}, {})
 
 
-def test_a_database_is_copied_for_an_attempt_and_another_file_is_linked(post: HostServer, tmp_path: Path) -> None:
+def test_a_job_gets_copies_of_its_inputs(post: HostServer, tmp_path: Path) -> None:
     files, digests = tmp_path / "root/files", {"games": "a" * 64, "model": "b" * 64}
     (files / digests["games"]).write_bytes(b"SQLite format 3\0 and more")
     (files / digests["model"]).write_bytes(b"a net")
@@ -226,7 +226,17 @@ def test_a_database_is_copied_for_an_attempt_and_another_file_is_linked(post: Ho
     inputs = tmp_path / "root/jobs/w-1/inputs"
     assert (inputs / "games").read_bytes() == b"SQLite format 3\0 and more"
     linked = {name: (inputs / name).samefile(files / digest) for name, digest in digests.items()}
-    assert linked == {"games": False, "model": True}
+    assert linked == {"games": False, "model": False}
+
+
+def test_a_changed_input_is_uploaded_again(post: HostServer, tmp_path: Path) -> None:
+    digest = hashlib.sha256(b"a net").hexdigest()
+    path = tmp_path / "root/files" / digest
+    path.write_bytes(b"a net")
+    assert post.inputs.get_upload_status(digest)["whole"]
+    path.write_bytes(b"b net")
+    assert not post.inputs.get_upload_status(digest)["whole"]
+    assert not path.exists()
 
 
 def test_unused_inputs_are_evicted_least_recently_used_first(post: HostServer, tmp_path: Path) -> None:
