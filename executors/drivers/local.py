@@ -11,6 +11,7 @@ from concurrent.futures import Executor
 from pathlib import Path
 
 from executors.jobs.checkpoint_contents import hash_directory_contents
+from executors.jobs.checkpoint_recovery import distrust_unsynced_saves
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot, take_snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.machine import host
@@ -53,8 +54,15 @@ class LocalDriver:
         return host.measure_machine_load()
 
     async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
-        """Make the job directories private to this user. No other agent shares this data directory."""
+        """Make the job directories private, and check abandoned saves. No other agent shares this data directory."""
         process_control.ensure_private_dir(self._data_dir / "jobs")
+        await run_in_thread_pool(self._disk, self._check_saves_of_abandoned_jobs, {folder.name for folder in held})
+
+    def _check_saves_of_abandoned_jobs(self, held_names: Collection[str]) -> None:
+        # A power cut can lose a job's record in the state database. Only unreported jobs still have out/.
+        for out_dir in self._data_dir.glob("jobs/*/out"):
+            if out_dir.parent.name not in held_names:
+                distrust_unsynced_saves(out_dir.parent)
 
     def build_program_context(self, folder: JobDir, cache_name: str = "") -> ProgramContext:
         cache = self._data_dir / job_cache.CACHES_DIR / cache_name if cache_name else None

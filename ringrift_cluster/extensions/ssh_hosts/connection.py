@@ -21,7 +21,13 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from executors.jobs import checkpoint_archive, checkpoint_contents, checkpoint_snapshot, input_files
+from executors.jobs import (
+    checkpoint_archive,
+    checkpoint_contents,
+    checkpoint_recovery,
+    checkpoint_snapshot,
+    input_files,
+)
 from executors.machine import cgroups, host
 from executors.machine.host import Clock
 from executors.process import (
@@ -53,6 +59,7 @@ from executors.storage import (
     file_copies,
     paced_writes,
     packed_tree,
+    publishing,
     tar_extraction,
     verified_marks,
     working_copies,
@@ -83,16 +90,18 @@ RESPONSE_TIMEOUT_S = 30.0
 MAX_LOGIN_OUTPUT_BYTES = 64 * 1024
 _LOADER_COMMAND = "import sys;f=sys.stdin.buffer;exec(compile(f.read(int(f.readline())),'ringrift','exec'))"
 _BOOTSTRAP_SCRIPT = """
-import json, os
+import json, os, pathlib
 sent = json.loads(f.read(int(f.readline())))
 root = os.path.abspath(os.path.expanduser(sent["root"]))
 lib = os.path.join(root, "lib", sent["digest"])
 for name, text in sent["files"].items():
     path = os.path.join(lib, name)
-    if not os.path.exists(path):
+    data = text.encode()
+    # Comparing the contents also repairs the files that a power cut has emptied.
+    if not os.path.exists(path) or pathlib.Path(path).read_bytes() != data:
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-        with open(path + "." + str(os.getpid()), "w") as file:
-            file.write(text)
+        with open(path + "." + str(os.getpid()), "wb") as file:
+            file.write(data)
         os.replace(path + "." + str(os.getpid()), path)
 sys.path.insert(0, lib)
 from ringrift_cluster.extensions.ssh_hosts.remote import server
@@ -230,7 +239,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
     modules += [verified_marks, working_copies]
-    modules += [direct_log, log_excerpt, stdio_choice]
+    modules += [checkpoint_recovery, publishing, direct_log, log_excerpt, stdio_choice]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
     modules += [boot_clock, job_processes, program_start, shim_files, shim_watchdog]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
