@@ -123,7 +123,8 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
 class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
     """Settings for replicating files across nodes and verifying their integrity."""
 
-    #: Number of copies on storage nodes, by file kind. `default` applies to unlisted kinds.
+    #: Number of copies on storage nodes, by file kind. `default` applies to unlisted kinds. Unless `games` is listed,
+    #: a new cluster also keeps a second copy of games where there is room.
     copies: dict[Short, Annotated[int, Meta(ge=0, le=16)]] = field(default_factory=lambda: {"default": 1, "model": 2})
     #: The label that designates storage nodes. If no node has this label, the voters are the storage nodes.
     storage_label: Short = "storage"
