@@ -8,7 +8,7 @@ from zlib import crc32
 
 from msgspec import Struct
 
-from statemachine.artifacts.durability import Durability
+from statemachine.artifacts.durability import Durability, is_permanent_node
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -51,7 +51,15 @@ def find_last_copy_digests(state: State, node: str) -> set[str]:
     if not held:
         return set()
     durability = Durability(state)
-    return durability.find_files_lacking_copies(held, durability.remaining - {node}, 1)
+    heirs = {peer.peer for peer in _list_heirs(state, durability, node)}
+    return durability.find_files_lacking_copies(held, heirs | durability.object_stores, 1)
+
+
+def _list_heirs(state: State, durability: Durability, node: str) -> list[Peer]:
+    """Return the nodes whose copies let a node leave. A drained permanent node outlasts only a temporary node."""
+    is_temporary = node in state.peers and not is_permanent_node(state, state.peers[node])
+    drained_nodes = durability.drained_nodes if is_temporary else []
+    return [peer for peer in durability.remaining_nodes + drained_nodes if peer.peer != node]
 
 
 def list_permanent_nodes_to_upload_to(state: State, digest: str) -> list[Peer]:
@@ -86,7 +94,7 @@ def summarize_last_copies(state: State, node: str, rows: Sequence[Artifact]) -> 
     obstacle = ""
     if state.peers[node].status is PeerStatus.DEAD:
         obstacle = f"{node} is dead"
-    elif all(peer.peer == node or peer.facts.not_ready for peer in Durability(state).remaining_nodes):
+    elif all(peer.facts.not_ready for peer in _list_heirs(state, Durability(state), node)):
         obstacle = "no other live node is ready to store files"
     kinds = Counter(row.kind for row in rows)
     ordered_kinds = sorted(kinds, key=replication_priority_of_kind)

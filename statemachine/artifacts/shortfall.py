@@ -1,4 +1,7 @@
-"""Summarizes the missing copies of all files, whether or not any node can make them."""
+"""Summarizes the missing copies of all files, whether or not any node can make them.
+
+Spare copies of games, and second copies outside the storage nodes, are missing only while a node can take them.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,8 @@ from typing import NamedTuple
 
 from statemachine.artifacts.durability import Durability, configured_copies, count_copies, designated_storage_nodes
 from statemachine.artifacts.replication import compute_free_storage_bytes
+from statemachine.artifacts.second_copies import SecondCopies
+from statemachine.artifacts.spare_games import choose_nodes_for_spare_games
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -42,10 +47,12 @@ def measure_shortfall(state: State, part: Iterable[str] | None = None) -> Shortf
             files_by_placement.setdefault((row.kind, row.holders, row.doubted), []).append(row)
     lost_files: list[Artifact] = []
     copyable_files: list[Artifact] = []
+    files_with_required_copies: list[list[Artifact]] = []
     copies = size_bytes = 0
     for files in files_by_placement.values():
         missing_copies = _count_copies_to_make(state, durability, stores, files[0])
         if not missing_copies:
+            files_with_required_copies.append(files)
             continue
         if is_artifact_unavailable(state, files[0].digest):
             lost_files += files
@@ -54,7 +61,10 @@ def measure_shortfall(state: State, part: Iterable[str] | None = None) -> Shortf
         copies += missing_copies * len(files)
         size_bytes += missing_copies * sum([row.size_bytes for row in files])
     lost = _list_digests_newest_first(lost_files)
-    digests = lost + _list_digests_newest_first(copyable_files)
+    awaiting_files = _list_files_awaiting_second_copy(state, durability, files_with_required_copies)
+    copies += len(awaiting_files)
+    size_bytes += sum([row.size_bytes for row in awaiting_files])
+    digests = lost + _list_digests_newest_first(copyable_files + awaiting_files)
     return Shortfall(digests, set(lost), copies, size_bytes, _find_refusals(state, copyable_files))
 
 
@@ -87,6 +97,19 @@ def _count_copies_to_make(state: State, durability: Durability, stores: set[str]
         return max(durability.count_missing_copies(row), len(stores) - count_copies(row, stores))
     # A kind of file that is configured without copies is copied only before its node leaves.
     return 0 if durability.leaving.isdisjoint(row.holders) else durability.count_missing_copies(row)
+
+
+def _list_files_awaiting_second_copy(
+    state: State, durability: Durability, groups: list[list[Artifact]]
+) -> list[Artifact]:
+    """Return the files for whose second copy a node has room. The files of a group share their kind and holders."""
+    second_copies = SecondCopies(state)
+    awaiting_files: list[Artifact] = []
+    for files in groups:
+        if second_copies.lacks_second_copy(files[0]):
+            awaiting_files += [row for row in files if second_copies.list_targets(row)]
+    single_copies = (row for files in groups if count_copies(files[0], durability.storage) == 1 for row in files)
+    return awaiting_files + [row for row, _ in choose_nodes_for_spare_games(state, single_copies)]
 
 
 def _list_digests_newest_first(files: list[Artifact]) -> list[str]:

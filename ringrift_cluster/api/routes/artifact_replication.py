@@ -85,6 +85,7 @@ def _build_sync_status(
 ) -> SyncStatus:
     page_end = after + SYNC_PAGE_SIZE
     plan = replication.plan_copies_of_files(state, shortfall.digests[after:page_end])
+    spare_copies = replication.plan_spare_copies(state, shortfall.digests[after:page_end])
     missing = [
         MissingCopy(
             planned.digest,
@@ -94,7 +95,7 @@ def _build_sync_status(
             planned.via,
             tuple(name for name, _ in (*planned.sources, *planned.store_nodes)),
         )
-        for planned in plan.copies
+        for planned in (*plan.copies, *spare_copies)
     ]
     if shortfall.lost:
         sync_state = "LOST"

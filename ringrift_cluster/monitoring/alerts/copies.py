@@ -12,6 +12,7 @@ from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability, count_copies, designated_storage_nodes
 from statemachine.artifacts.last_copies import COPY_MS
+from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.models.names import format_model_name
 from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import Artifact
@@ -21,6 +22,8 @@ from statemachine.work.availability import REACHABLE
 
 #: Every status request computes the alerts, so it reads only some rows if a node has more last copies than this.
 MAX_READ_FILES = 1_000
+#: Time allowed for the second copy of a job's output, for which the job has already waited.
+OUTPUT_COPY_MS = 120_000
 
 
 def find_replication_alerts(state: State) -> Iterator[Alarm]:
@@ -92,7 +95,8 @@ def _node_departure_start_ms(state: State, peer: Peer) -> int | None:
 
 
 UNDER_REPLICATED_MODELS = AlertKind(
-    "under_replicated_models", "Models have fewer copies than configured, although more copies are possible."
+    "under_replicated_models",
+    "Models, training states or code have fewer copies than configured, although more copies are possible.",
 )
 
 
@@ -123,6 +127,34 @@ def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
         )
         advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
         yield UNDER_REPLICATED_MODELS.build_alert(len(under_replicated), headline, advice)
+    else:
+        yield from _find_single_machine_alerts(state, durability)
+
+
+def _find_single_machine_alerts(state: State, durability: Durability) -> Iterator[Alarm]:
+    """Report the files from which training continues, if they depend on one of several permanent machines."""
+    second_copies = SecondCopies(state)
+    files = []
+    for digest in sorted(second_copies.essential_digests):
+        row = state.artifacts[digest]
+        is_overdue = state.now_ms - row.created_at_ms >= (OUTPUT_COPY_MS if row.job else COPY_MS)
+        if row.holders and is_overdue and second_copies.lacks_second_copy(row):
+            files.append(row)
+    if not files:
+        return
+    settled_nodes = sum(peer.joined_at_ms <= state.now_ms - COPY_MS for peer in durability.permanent_nodes)
+    if settled_nodes + len(state.index.store_nodes) < 2:
+        return
+    file = next((row for row in files if state.index.champions.get(row.config) == row.digest), files[0])
+    name = format_model_name(state, file.config, file.digest) if file.kind == "model" else file.digest[:12]
+    of_config = f" of {file.config}" if file.config else ""
+    subject = "file that training needs has" if len(files) == 1 else "files that training needs have"
+    headline = (
+        f"{len(files)} {subject} no second copy on a live permanent machine, such as {file.kind} {name}{of_config} "
+        f"(holders: {', '.join(file.holders)})"
+    )
+    advice = "; start or retire dead nodes, or free space on full ones: `ringrift-node nodes`"
+    yield UNDER_REPLICATED_MODELS.build_alert(len(files), headline, advice)
 
 
 def _collect_stored_models(state: State) -> set[str]:

@@ -54,8 +54,8 @@ def test_files_without_a_holder_count_as_lost_unless_their_kind_needs_no_copy():
     assert count_files_without_holder(cluster.state) == 0
 
 
-def test_a_cluster_needs_no_more_copies_than_it_has_storage_nodes():
-    cluster = fleet("s1")
+def test_a_cluster_needs_no_more_copies_than_it_has_machines():
+    cluster = fleet("s1", others="")
     cluster.apply_steps(file(X, "s1", "model"))
     assert measure_shortfall(cluster.state) == ([], set(), 0, 0, {})
 

@@ -57,6 +57,8 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
         )
     for name in cluster.state.peers:
         protecting = {"a", "b", "store:bucket"} - {name}
+        if name in ("ending", "preempted", "ssh"):
+            protecting.add("drained")
         rows = [row for row in cluster.state.artifacts.values() if name in row.holders]
         expected = [row.digest for row in rows if not protecting & (set(row.holders) - set(row.doubted))]
         assert [row.digest for row in last_copies.last_copies_on_node(cluster.state, name)] == sorted(expected)

@@ -316,6 +316,16 @@ def targets(cluster: StateMachineCluster) -> list[str]:
     return [peer.peer for peer in checkpoint_needs.list_nodes_to_replicate_checkpoint_to(cluster.state, ONE)]
 
 
+def test_a_drained_voter_is_the_last_choice_for_a_checkpoint() -> None:
+    nodes = joined("own", "follower"), joined("drained", "voter"), DrainPeer("drained", True)
+    cluster = given(*nodes, add_work("w"), assign_work("w", "own"), start_job("w"), saved("w"))
+    assert targets(cluster) == ["drained"]
+    cluster.apply_steps(AddHolder(ONE, "drained"))
+    assert targets(cluster) == []
+    cluster.apply_steps(joined("other", "voter"))
+    assert targets(cluster) == ["other"]
+
+
 @pytest.mark.parametrize("origin", ["own", "host"])
 def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(origin: str) -> None:
     own, host = joined("own", "voter", "storage"), joined("host", "ssh", address="http://own:1")

@@ -18,6 +18,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine import settings as st
+from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -126,6 +127,21 @@ def test_a_job_resumes_on_an_empty_disk_after_each_kind_of_signal(site: Site):
     site.start()
     site.wait_for_start(3)
     assert site.steps("resumed") == [0, *site.steps("saved")]
+
+
+def test_a_node_hands_its_checkpoint_over_to_a_drained_voter(site: Site):
+    site.submit()
+    node = site.start()
+    site.wait_for_start(1)
+    site.voter.propose(DrainPeer("v1", True))
+    try:
+        node.terminate()
+        assert node.wait(25) == 0
+        site.start()
+        site.wait_for_start(2)
+        assert site.steps("resumed") == [0, *site.steps("saved")]
+    finally:
+        site.voter.propose(DrainPeer("v1", False))
 
 
 def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_checkpoint(site: Site):
