@@ -10,12 +10,12 @@ import contextlib
 import hashlib
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
 import httpx
 import msgspec
-from msgspec import Struct
 
 from executors.storage.active_uploads import ActiveUpload
 from executors.storage.download import write_stream_chunks
@@ -25,6 +25,7 @@ from executors.storage.fetch import ArtifactDownloader
 from executors.storage.paced_writes import open_paced
 from executors.storage.reservations import Reservation
 from executors.storage.store import BlobStore
+from executors.storage.upload_protocol import NO_RESPONSE, Chunk, UploadCursor, UploadProgress
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.errors import UNDECODABLE
 
@@ -35,8 +36,8 @@ READ_BYTES = 1024 * 1024
 #: Under a bandwidth limit, a request is sent in pieces of this duration, so that its connection is never idle for long.
 PIECE_S = 0.25
 MIN_PIECE_BYTES = 4096
-#: An upload fails after this many consecutive responses without progress.
-MAX_STALLED_ATTEMPTS = 4
+#: A request that has delivered nothing for this long gives way to a new request for the same partial file.
+SILENT_REQUEST_S = 5.0
 #: A partial file that has not grown for this long loses its reserved space, and no longer counts towards the limit on
 #: concurrent uploads.
 ABANDONED_S = 120.0
@@ -56,15 +57,6 @@ class UploadFailed(BlobError):  # noqa: N818
 
 class TargetHasNoRoom(UploadFailed):
     """The target refused the file because of its quota or its free disk space."""
-
-
-class UploadProgress(Struct, frozen=True):
-    """How much of a file the target has."""
-
-    received_bytes: int
-    stored: bool
-    fetched_bytes: int = 0
-    will_fetch: bool = False
 
 
 class UploadOutcome(Enum):
@@ -142,41 +134,60 @@ class Uploader:
         wait_for_fetch: bool,
         progress: UploadProgress,
     ) -> UploadOutcome:
-        outcome = UploadOutcome.PRESENT
-        stalled_attempts = 0
-        while not progress.stored:
-            offset = progress.received_bytes
-            if wait_for_fetch and progress.fetched_bytes > offset:
+        if progress.stored:
+            return UploadOutcome.PRESENT
+        cursor = UploadCursor(copy.size_bytes, CHUNK_BYTES, self._transfers.clock_s)
+        while True:
+            while wait_for_fetch and progress.fetched_bytes > progress.received_bytes:
                 upload.done_bytes = progress.fetched_bytes
                 await asyncio.sleep(FETCH_POLL_S)  # The target does not announce the end of its download.
                 progress = await self._read_progress(url)
-                outcome = UploadOutcome.PRESENT
-                continue
-            if offset > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
-                raise UploadFailed(f"upload of {copy.digest} to {copy.target} stalled at byte {offset}")
+                if progress.stored:
+                    return UploadOutcome.PRESENT
             if self._before_chunk is not None:
                 await self._before_chunk(copy)
-            response = await self._put_chunk(path, url + query, offset, copy.size_bytes, upload)
-            if response.status_code == httpx.codes.CONFLICT:
+            cursor.record_progress(copy.target, progress)
+            chunk = cursor.plan_next_chunk()
+            response = await self._put_chunk_or_pause(path, url + query, chunk, upload, cursor)
+            if response is None:
                 progress = await self._read_progress(url)
-            else:
-                progress = self._decode_upload_progress(response, url)
-            stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= offset else 0
-            outcome = UploadOutcome.SENT
-        return outcome
+                continue
+            progress = self._decode_upload_progress(response, url)
+            if progress.stored:
+                return UploadOutcome.SENT
+            if not cursor.record_accepted_chunk(copy.target, chunk, progress):
+                raise UploadFailed(f"upload of {copy.digest} to {copy.target} stalled at byte {chunk.start}")
+
+    async def _put_chunk_or_pause(
+        self, path: Path, url: str, chunk: Chunk, upload: ActiveUpload, cursor: UploadCursor
+    ) -> httpx.Response | None:
+        """Return the response to a chunk, or None after a failure from which the upload can resume.
+
+        A timeout is raised at once, so that the caller can choose another target.
+        """
+        try:
+            response = await self._put_chunk(path, url, chunk, upload)
+        except (httpx.NetworkError, httpx.RemoteProtocolError):
+            pause_s = cursor.record_failure(NO_RESPONSE, "")
+            if pause_s is None:
+                raise
+        else:
+            if response.is_success:
+                return response
+            pause_s = cursor.record_failure(response.status_code, _extract_error_field(response, "code"))
+            if pause_s is None:
+                return response
+        await asyncio.sleep(pause_s)
+        return None
 
     async def _read_progress(self, url: str, headers: dict[str, str] | None = None) -> UploadProgress:
         return self._decode_upload_progress(await self._transfers.http.get(f"{url}/upload", headers=headers), url)
 
-    async def _put_chunk(
-        self, path: Path, url: str, offset: int, size_bytes: int, upload: ActiveUpload
-    ) -> httpx.Response:
-        end = min(offset + CHUNK_BYTES, size_bytes)
-        byte_range = f"{offset}-{end - 1}" if end > offset else "*"
-        headers = {"Content-Range": f"bytes {byte_range}/{size_bytes}", "Content-Length": str(end - offset)}
+    async def _put_chunk(self, path: Path, url: str, chunk: Chunk, upload: ActiveUpload) -> httpx.Response:
+        headers = {"Content-Range": chunk.content_range, "Content-Length": str(chunk.end - chunk.start)}
         # httpx keeps each request in a reference cycle, so a body of bytes would stay in memory until a full garbage
         # collection.
-        async with contextlib.aclosing(self._read_range(path, offset, end, upload)) as body:
+        async with contextlib.aclosing(self._read_range(path, chunk.start, chunk.end, upload)) as body:
             return await self._transfers.http.put(url, content=body, headers=headers)
 
     def _decode_upload_progress(self, response: httpx.Response, url: str) -> UploadProgress:
@@ -185,7 +196,7 @@ class Uploader:
             error_type = TargetHasNoRoom if has_no_room else UploadFailed
             raise error_type(
                 f"{response.request.method} {url} returned HTTP {response.status_code}: "
-                f"{_extract_error_detail(response)}"
+                f"{_extract_error_field(response, 'detail')}"
             )
         if response.status_code == 201:
             return UploadProgress(0, True)
@@ -215,9 +226,9 @@ class Uploader:
             yield data
 
 
-def _extract_error_detail(response: httpx.Response) -> str:
+def _extract_error_field(response: httpx.Response, name: str) -> str:
     try:
-        return str(msgspec.json.decode(response.content).get("detail", ""))[:300]
+        return str(msgspec.json.decode(response.content).get(name, ""))[:300]
     except (*UNDECODABLE, AttributeError):
         return response.text[:100]
 
@@ -236,7 +247,7 @@ class QuotaExceeded(BlobError):  # noqa: N818
 
 
 class WrongUploadOffset(BlobError):  # noqa: N818
-    """A chunk does not start at the end of the partial file."""
+    """A chunk starts after the end of the partial file."""
 
     def __init__(self, received_bytes: int) -> None:
         super().__init__(f"wrong chunk offset; the next chunk must start at byte {received_bytes}")
@@ -247,6 +258,37 @@ class UploadBusy(BlobError):  # noqa: N818
     """This sender is already uploading the same file, or too many uploads are in progress."""
 
 
+@dataclass
+class _ChunkRequest:
+    """A request that is writing to a partial file."""
+
+    #: Set while the request waits for its sender.
+    _timeout: asyncio.Timeout | None = None
+    _waiting_since_s: float = 0.0
+
+    async def read_body(self, body: AsyncIterator[bytes], skip_bytes: int) -> AsyncIterator[bytes]:
+        """Yield the body without its first `skip_bytes`. Raises UploadBusy after `abort_if_silent`."""
+        while True:
+            self._waiting_since_s = time.monotonic()
+            try:
+                async with asyncio.timeout(None) as self._timeout:
+                    data = await anext(body, None)
+            except TimeoutError:
+                raise UploadBusy("a newer request has taken over the upload of this file; retry later") from None
+            finally:
+                self._timeout = None
+            if data is None:
+                return
+            yield data[skip_bytes:]
+            skip_bytes = max(skip_bytes - len(data), 0)
+
+    def abort_if_silent(self) -> None:
+        """End a request whose connection seems to be half-open. Its sender could otherwise not resume."""
+        is_silent = time.monotonic() - self._waiting_since_s >= SILENT_REQUEST_S
+        if is_silent and self._timeout is not None and not self._timeout.expired():
+            self._timeout.reschedule(0)
+
+
 class UploadReceiver:
     """Receives uploads, keeping a separate partial file per sender. Use an instance from a single event loop."""
 
@@ -254,7 +296,7 @@ class UploadReceiver:
         self._blobs = blobs
         #: The maximum number of concurrent uploads.
         self._max_uploads = max_uploads
-        self._writing: set[Path] = set()
+        self._writing: dict[Path, _ChunkRequest] = {}
 
     def count_received_bytes(self, digest: str, sender: str) -> int:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
@@ -285,29 +327,33 @@ class UploadReceiver:
     ) -> tuple[int, bool]:
         """Append one chunk. Return the bytes received so far, and whether the file is now verified and stored.
 
-        If the connection breaks, the bytes received until then are kept. Raises WrongUploadOffset, UploadBusy,
+        If the connection breaks, the bytes received until then are kept. Bytes that have already been received are
+        skipped, so a sender may repeat a chunk or the whole upload. Raises WrongUploadOffset, UploadBusy,
         QuotaExceeded, NoRoom, FileTooLarge, WrongDigest and OSError.
         """
         path = self._get_partial_upload_path(digest, sender)
-        active_uploads = self._writing | await self._blobs.run_in_thread(self._find_recently_active_uploads)
+        active_uploads = set(self._writing) | await self._blobs.run_in_thread(self._find_recently_active_uploads)
+        if path in self._writing:
+            self._writing[path].abort_if_silent()
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
-        self._writing.add(path)
+        request = self._writing[path] = _ChunkRequest()
         try:
             async with self._blobs.reserve_space(path, size_bytes) as reservation:
                 received_bytes = await self._blobs.run_in_thread(self.count_received_bytes, digest, sender)
-                if start != received_bytes:
+                if start > received_bytes:
                     raise WrongUploadOffset(received_bytes)
                 self.check_quota(size_bytes - received_bytes, path)
                 reservation.keep_s = ABANDONED_S
-                received_bytes = await self._append_chunk(reservation, size_bytes, body)
+                new_bytes = request.read_body(body, skip_bytes=received_bytes - start)
+                received_bytes = await self._append_chunk(reservation, size_bytes, new_bytes)
                 if received_bytes < size_bytes:
                     return received_bytes, False
                 reservation.keep_s = 0.0
                 await self._blobs.run_in_thread(self._verify_digest_and_store_file, path, digest)
                 return received_bytes, True
         finally:
-            self._writing.discard(path)
+            del self._writing[path]
 
     def _find_recently_active_uploads(self) -> set[Path]:
         """Return the partial uploads that have grown within the last `ABANDONED_S` seconds. Blocks."""

@@ -289,6 +289,11 @@ class Session:
         finally:
             self._retry_s, self._contact_s = limits_s
 
+    @property
+    def retry_s(self) -> float:
+        """The time limit of a call, including its retries."""
+        return self._retry_s
+
     def _get_retry_time_limit_s(self) -> float:
         return self._retry_s if self._has_contact else self._contact_s
 
@@ -308,6 +313,11 @@ class Session:
         for url in filter(None, map(self._validate_leader_address, addresses)):
             if url not in self._addresses:
                 self._addresses.append(url)
+
+    def return_to_node(self, url: str) -> None:
+        """Undo a failover, so that the next read goes to an earlier `current_url`."""
+        position = self._addresses.index(url)
+        self._addresses = self._addresses[position:] + self._addresses[:position]
 
     def _choose_node_url(self, at_leader: bool) -> str:
         return self.leader_url if at_leader and self.leader_url else self._addresses[0]

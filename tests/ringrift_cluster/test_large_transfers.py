@@ -128,6 +128,8 @@ async def test_a_client_frees_the_chunks_of_an_upload(
     def answer(request: httpx.Request) -> httpx.Response:
         received_sizes.append(len(request.content))
         body = b'{"digest": "d", "size_bytes": 1, "new": true, "index": 1}'
+        if sum(received_sizes) < len(DATA):
+            body = b'{"received_bytes": %d, "stored": false}' % sum(received_sizes)
         return httpx.Response(201 if sum(received_sizes) == len(DATA) else 202, stream=httpx.ByteStream(body))
 
     monkeypatch.setattr(files, "PIECE_BYTES", CHUNK_BYTES)

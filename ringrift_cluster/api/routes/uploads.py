@@ -123,7 +123,8 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
 
     To upload in chunks, send the chunks in order with `Content-Range: bytes FIRST-LAST/SIZE`. A 202 response reports
     the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
-    body to request verification. Partial uploads from different clients are stored separately.
+    body to request verification. Bytes that the node already has are skipped, so a chunk may be repeated. Partial
+    uploads from different clients are stored separately.
     """
     validate_digest(digest)
     services = call.services

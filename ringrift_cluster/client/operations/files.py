@@ -14,7 +14,6 @@ from ringrift_cluster.client.operations.operation import OperationGroup, operati
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.artifacts import (
-    MAX_UPLOAD_BYTES,
     ArtifactBatch,
     ArtifactFilter,
     ArtifactInfoQuery,
@@ -125,32 +124,10 @@ class FileOperations(OperationGroup):
         return decode_response(response.body, Played)
 
     def _upload_chunks(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
-        import hashlib  # Imported lazily because it loads OpenSSL, which most commands do not need.
+        # Imported lazily because it loads OpenSSL, which most commands do not need.
+        from ringrift_cluster.client.operations._uploads import upload_file
 
-        with path.open("rb") as file:
-            size = file.seek(0, 2)
-            if size > MAX_UPLOAD_BYTES:
-                detail = (
-                    f"{path} is {size} bytes, which exceeds the limit of {MAX_UPLOAD_BYTES} (4 GiB); split the file"
-                )
-                raise Refused(ProblemDocument("too_large", detail))
-            file.seek(0)
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
-            for offset in range(0, max(size, 1), PIECE_BYTES):
-                file.seek(offset)
-                chunk = file.read(PIECE_BYTES)
-                headers = {"content-range": f"bytes {offset}-{offset + len(chunk) - 1}/{size}"} if size else {}
-                response = yield from self.session.send_request(
-                    "PUT",
-                    build_resource_path("artifacts", digest),
-                    params=query,
-                    body=chunk,
-                    headers=headers,
-                    timeout_s=60.0,
-                )
-                if response.status == 201:  # The upload is complete, or the artifact already existed.
-                    break
-        return decode_response(response.body, Stored)
+        return upload_file(self.session, path, query, PIECE_BYTES)
 
     @operation
     def download(self, digest: str, path: Path) -> Flow[int]:

@@ -136,7 +136,7 @@ async def test_a_file_comes_in_pieces_that_must_fit(
     status, answer = await put(f"0-{half - 1}", BODY[:half])
     assert (status, answer["code"]) == (404, "not_found"), "what it is must be known, or said"
     assert await put(f"0-{half - 1}", BODY[:half], kind="games") == (202, {"received_bytes": half, "stored": False})
-    status, answer = await put(f"0-{half - 1}", BODY[:half], kind="games")
+    status, answer = await put(f"{half + 1}-{size - 1}", BODY[half + 1 :], kind="games")
     assert (status, answer["code"]) == (409, "out_of_step")
     assert (await client.get(f"{url}/upload")).json() == {"received_bytes": half, "stored": False}
     for wrong in ("5-4", "0-10", f"{half}-{size}", "x"):
