@@ -6,6 +6,8 @@
     npz:ARRAY     length of the first axis of an array in an NPZ file, read from its header
     json:KEY      an integer in a JSON object, at any depth; A.B means key B inside key A
 
+Each method applies to the content of a compressed file.
+
 The functions raise RecordCountError with the reason. They never read a large file into memory in full.
 """
 
@@ -14,17 +16,23 @@ from __future__ import annotations
 import ast
 import contextlib
 import json
+import shutil
 import sqlite3
+import tempfile
 import zipfile
 import zlib
+from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 
 from executors.game_records.duplicates import quote_identifier
+from executors.storage.compression import DecompressionError, detect_file_compression, read_decompressed
 
 CHUNK_BYTES = 1024 * 1024
 MAX_JSON_BYTES = 1024 * 1024
 MAX_HEADER_BYTES = 64 * 1024
+#: Extensions of compression formats that have no reliable signature.
+_UNDETECTABLE_SUFFIXES = (".br", ".lzma", ".zz", ".sz", ".snappy")
 
 
 class RecordCountError(Exception):
@@ -38,25 +46,73 @@ def count_records(path: Path, method: str) -> int:
         case "lines":
             return count_lines(path)
         case "rows":
-            return count_sqlite_rows(path, argument)
+            with decompress_temporarily(path) as plain_path:
+                return count_sqlite_rows(plain_path, argument)
         case "npz":
-            return count_npz_array_rows(path, argument)
+            with decompress_temporarily(path) as plain_path:
+                return count_npz_array_rows(plain_path, argument)
         case "json":
             return read_count_from_json_file(path, argument)
     raise RecordCountError(f"unknown count method {method!r}")
 
 
+def read_content(path: Path) -> Iterator[bytes]:
+    """Yield the content of a plain or compressed file in chunks."""
+    compression = detect_file_compression(path)
+    if compression is None and path.suffix not in _UNDETECTABLE_SUFFIXES:
+        with path.open("rb") as file:
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
+        return
+    if compression is None or compression.opener is None:
+        format_name = compression.name if compression else path.suffix
+        raise RecordCountError(
+            f"the compression format {format_name} is not supported; use gzip, xz, bzip2 or zstd, or report the count "
+            "with `summary`"
+        )
+    try:
+        yield from read_decompressed(path, compression.opener)
+    except DecompressionError as error:
+        raise RecordCountError(f"the {compression.name} data is truncated or corrupt ({error})") from error
+
+
+@contextlib.contextmanager
+def decompress_temporarily(path: Path) -> Iterator[Path]:
+    """Yield a decompressed copy of a file, or the file itself if it has no supported compression."""
+    compression = detect_file_compression(path)
+    if compression is None or compression.opener is None:
+        yield path
+        return
+    max_bytes = shutil.disk_usage(path.parent).free // 2
+    # The system's temporary directory may be in memory.
+    with tempfile.TemporaryDirectory(prefix=".decompressed-", dir=path.parent) as folder:
+        plain_path = Path(folder, "content")
+        with plain_path.open("wb") as file:
+            for chunk in read_content(path):
+                if file.tell() + len(chunk) > max_bytes:
+                    raise RecordCountError(
+                        f"the decompressed file exceeds {max_bytes} bytes, which is half of the free disk space; "
+                        "write smaller files"
+                    )
+                file.write(chunk)
+        yield plain_path
+
+
 def count_lines(path: Path) -> int:
     """Count complete lines. A last line without a newline is ignored."""
-    total = 0
-    with path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            total += chunk.count(b"\n")
-    return total
+    return sum(chunk.count(b"\n") for chunk in read_content(path))
 
 
 def truncate_partial_line(path: Path) -> None:
-    """Remove an incomplete last line, such as one left by a killed process."""
+    """Remove an incomplete last line, such as one left by a killed process.
+
+    A compressed file cannot be shortened, so such a line raises RecordCountError.
+    """
+    if detect_file_compression(path) is not None:
+        last_chunks = deque(read_content(path), maxlen=1)
+        if last_chunks and not last_chunks[0].endswith(b"\n"):
+            raise RecordCountError("the last line of the compressed file is incomplete")
+        return
     with path.open("rb+") as file:
         offset = size = file.seek(0, 2)
         while offset > 0:
@@ -122,10 +178,11 @@ def _parse_npy_shape(head: bytes) -> tuple[int, ...]:
 
 def read_count_from_json_file(path: Path, key: str) -> int:
     """Return the non-negative integer stored under `key` in a JSON file."""
-    with path.open("rb") as file:
-        raw = file.read(MAX_JSON_BYTES + 1)
-    if len(raw) > MAX_JSON_BYTES:
-        raise RecordCountError(f"the JSON file exceeds the limit of {MAX_JSON_BYTES} bytes")
+    raw = b""
+    for chunk in read_content(path):
+        raw += chunk
+        if len(raw) > MAX_JSON_BYTES:
+            raise RecordCountError(f"the JSON file exceeds the limit of {MAX_JSON_BYTES} bytes")
     try:
         numbers = {
             key_path: n

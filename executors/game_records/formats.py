@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path, PurePath
 
-from executors.storage.compression import ZSTANDARD, DecompressionError, detect_compression, read_decompressed
+from executors.storage.compression import DecompressionError, detect_compression, read_decompressed
 from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
 
@@ -69,8 +69,6 @@ def detect_format(head: bytes) -> GameFileFormat:
 def decompress(path: Path, head: bytes, folder: Path, max_bytes: int) -> Path:
     """Return a decompressed copy of a file in `folder`, or the file itself if it is not compressed."""
     compression = detect_compression(head)
-    if compression is ZSTANDARD:
-        raise GameImportError("the file is compressed with Zstandard; decompress it with `zstd -d` first")
     if compression is None or compression.opener is None:
         return path
     copy = folder / "decompressed" / (path.stem if path.suffix.lower() in COMPRESSED_SUFFIXES else path.name)

@@ -22,6 +22,7 @@ import regex
 
 from executors.engines import modes as engine_modes
 from executors.jobs import output_patterns
+from executors.jobs.declared_outputs import list_output_patterns
 from executors.jobs.environment import build_job_environment
 from executors.jobs.input_files import STATE_DIR
 from executors.process import job_cache
@@ -403,6 +404,8 @@ def render_job_command(
         log_keywords=tuple(output_patterns.list_template_keywords(template)),
         stop_target=template.stop_target,
         stdio=template.stdio,
+        outputs=() if job.rank else list_output_patterns(template),
+        verdict_codes=tuple(code for code, meaning in template.exit_codes.items() if meaning == "verdict"),
         short_tmpdir=short_tmpdir,
         cache=str(paths.cache or ""),
         is_cache_required=is_cache_required,

@@ -4,7 +4,8 @@
     python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
-                                  log_keywords, stdio, short_tmpdir, cache_lock, and the pipes of an interactive job
+                                  log_keywords, stdio, short_tmpdir, cache_lock, outputs, verdict_codes,
+                                  and the pipes of an interactive job
     lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
     pids.json    written first    PID, process group and start time of the job's process
     memory.json  every second     the job's memory and the limit; see `memory_samples`
@@ -18,6 +19,7 @@
     lease - margin - grace        same as for SIGTERM
     lease - margin                send SIGKILL to the process group
 
+After the program has exited, the processes that write its outputs have the grace period; see `output_writers`.
 The shim forks a watchdog process, the guard; see `shim_watchdog`.
 
 The shim outlives the node process, so it must not depend on anything that an upgrade could change. It starts without
@@ -48,6 +50,7 @@ if TYPE_CHECKING or __package__:
         memory_samples,
         oom_kills,
         output_filters,
+        output_writers,
         program_start,
         shim_files,
         shim_watchdog,
@@ -62,6 +65,7 @@ else:
     import memory_samples
     import oom_kills
     import output_filters
+    import output_writers
     import program_start
     import shim_files
     import shim_watchdog
@@ -93,6 +97,7 @@ def supervise_job_process(
     tmpdir: short_tmpdir.ShortTmpdir,
     oom_observer: oom_kills.OomKillObserver,
     sampler: memory_samples.MemorySampler,
+    cleanup: ExitCleanup,
 ) -> tuple[int, str]:
     """Wait for the job's process to exit, stopping it on request or lease expiry. Return (wait status, cause).
 
@@ -123,7 +128,9 @@ def supervise_job_process(
         if status is None:
             # Slurm signals the shim and the job at the same time.
             is_stopping = cause in ("stop", "lease") or signal.SIGTERM in signals
-            status = poll_exit_status(pid, output, guard.pid, is_stopping)
+            deadline_s = now if is_killed or signal.SIGUSR1 in signals else kill_at
+            status = cleanup.poll_exit_status(pid, is_stopping, deadline_s)
+            cause = cleanup.interruption or cause
         if signal.SIGCHLD in signals:
             guard.restart_if_killed()
             for orphan in job_processes.list_child_pids():
@@ -146,23 +153,78 @@ def supervise_job_process(
         tmpdir.restore_link()
 
 
-def poll_exit_status(pid: int, output: job_output.JobOutput, guard_pid: int, is_stopping: bool) -> int | None:
-    """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group.
+class ExitCleanup:
+    """Detects the exit of the job's process, and ends the processes that it has left behind."""
 
-    The group is spared if a requested stop killed the process. It is then usually a wrapper, such as a shell or a
-    sandbox, and the program inside it keeps its grace period.
-    """
-    if hasattr(os, "waitid"):
+    def __init__(
+        self,
+        order: dict[str, Any],
+        job_dir: str,
+        wake: int,
+        guard: shim_watchdog.ShimWatchdog,
+        output: job_output.JobOutput,
+    ) -> None:
+        self._order = order
+        self._job_dir = job_dir
+        self._wake = wake
+        self._guard = guard
+        self._output = output
+        self.killed_writers: list[dict[str, Any]] = []
+        #: `kill` or `lease`, if that cause ended the wait for the writers of outputs.
+        self.interruption = ""
+
+    def poll_exit_status(self, pid: int, is_stopping: bool, kill_at_s: float) -> int | None:
+        """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group.
+
+        The group is spared if a requested stop killed the process. It is then usually a wrapper, such as a shell or a
+        sandbox, and the program inside it keeps its grace period.
+        """
+        if not hasattr(os, "waitid"):
+            reaped, status = os.waitpid(pid, os.WNOHANG)
+            if reaped and os.WIFEXITED(status):
+                self._finish_output(pid, os.WEXITSTATUS(status), is_stopping, kill_at_s)
+            return status if reaped else None
         ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         if ended is None:
             return None
-        if not is_stopping:
-            output_filters.wait_for_filters(output, guard_pid)
-        if not (is_stopping and ended.si_code != os.CLD_EXITED and ended.si_status == signal.SIGTERM):
+        code = ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status
+        self._finish_output(pid, code, is_stopping, kill_at_s)
+        if not (is_stopping and code == -signal.SIGTERM):
             # The process is still a zombie, so its process group ID cannot have been reused.
             job_processes.signal_process_group(pid, signal.SIGKILL)
-    reaped, status = os.waitpid(pid, os.WNOHANG)
-    return status if reaped else None
+        return os.waitpid(pid, 0)[1]
+
+    def _finish_output(self, pid: int, code: int, is_stopping: bool, kill_at_s: float) -> None:
+        """Let the writers of outputs finish, and then the filters of logs. `code` is negative for a signal."""
+        result_codes = (0, 128 + signal.SIGTERM, *self._order.get("verdict_codes", ()))
+        may_have_result = code in result_codes or (is_stopping and code > 0)
+        grace_s = max(self._order["grace_s"], output_filters.MAX_WAIT_S)
+        deadline_s = min(boot_clock.seconds_since_boot() + grace_s, kill_at_s)
+        writers = output_writers.OutputWriters(self._job_dir, self._order, pid, is_stopping)
+        if may_have_result:
+            self._wait_for_writers(writers, deadline_s)
+        if is_stopping or self.interruption:
+            return
+        output_filters.wait_for_filters(self._output, self._guard.pid)
+        if may_have_result:
+            self._wait_for_writers(writers, deadline_s)  # A filter may have opened an output in the meantime.
+
+    def _wait_for_writers(self, writers: output_writers.OutputWriters, deadline_s: float) -> None:
+        """A request for a graceful stop changes nothing here, because its grace period would end later."""
+        lease_ends_at_s = float("inf")
+        while writers.should_wait(self._guard.pid) and not self.interruption:
+            now_s = boot_clock.seconds_since_boot()
+            lease_ends_at_s = shim_files.read_lease(self._job_dir, lease_ends_at_s)
+            if now_s >= deadline_s:
+                break
+            if now_s >= lease_ends_at_s - self._order["margin_s"]:
+                self.interruption = "lease"
+            elif self._output.copy_until_readable(self._wake, output_writers.POLL_S):
+                if signal.SIGUSR1 in os.read(self._wake, 512):
+                    self.interruption = "kill"
+                self._guard.restart_if_killed()
+                self._output.copy_for(output_writers.POLL_S)  # The exit of `lsof` also wakes the shim.
+        self.killed_writers += [writer for writer in writers.unfinished if writer not in self.killed_writers]
 
 
 def main(job_dir: str) -> int:
@@ -200,10 +262,13 @@ def main(job_dir: str) -> int:
     else:
         ticks = (job_processes.read_proc_stat(pid) or ("", 0))[1]
         shim_files.write_atomically(f"{job_dir}/pids.json", json.dumps({"pid": pid, "pgid": pid, "ticks": ticks}))
-        status, cause = supervise_job_process(order, job_dir, pid, reader, guard, output, tmpdir, oom_observer, sampler)
+        cleanup = ExitCleanup(order, job_dir, reader, guard, output)
+        status, cause = supervise_job_process(
+            order, job_dir, pid, reader, guard, output, tmpdir, oom_observer, sampler, cleanup
+        )
         oom_observer.poll(pid, boot_clock.seconds_since_boot())
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
-        record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
+        record.update(code=max(code, 0), signal=max(-code, 0), cause=cause, killed_writers=cleanup.killed_writers)
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         record["oom"] = killed and cause == "exited" and oom_observer.kill_count > 0

@@ -19,6 +19,18 @@ from executors.process.control import ProcessIdentity, is_process_alive, reap_ch
 POLL_S = 0.25
 
 
+class OutputPattern(Struct, frozen=True):
+    """Files that a job publishes. See `output_paths`."""
+
+    #: Relative to the job directory.
+    glob: str
+    kind: str
+    is_required: bool
+    is_directory: bool
+    #: Whether the pattern comes from an output rule, which does not apply if the program writes a result.json.
+    is_rule: bool = True
+
+
 class ShimJobSpec(Struct, frozen=True):
     """The contents of order.json: a job's command, environment and limits."""
 
@@ -52,6 +64,19 @@ class ShimJobSpec(Struct, frozen=True):
     reserved_bytes: int = 0
     #: The kind of stdout and stderr: `auto`, `pipes` or `files`. See `stdio_choice`.
     stdio: str = "pipes"
+    #: The files whose writers may finish after the program has exited with 0 or one of `verdict_codes`.
+    outputs: tuple[OutputPattern, ...] = ()
+    verdict_codes: tuple[int, ...] = ()
+
+
+class KilledWriter(Struct, frozen=True):
+    """A process that outlived the program, and was killed before it had finished a file."""
+
+    #: Relative to the job directory. It is a pattern if the process had not opened the file yet.
+    path: str
+    process: str
+    #: False for other files in out/, which only a result command can publish.
+    is_declared: bool
 
 
 class OutputAfterStop(Struct, frozen=True):
@@ -82,6 +107,7 @@ class ExitRecord(Struct, frozen=True):
     oom_in_pipeline: bool = False
     #: Whether stdout or stderr was a pipe to the shim. False if the shim is from an earlier release.
     had_pipes: bool = False
+    killed_writers: tuple[KilledWriter, ...] = ()
 
 
 def start_shim(

@@ -78,6 +78,6 @@ def read_json_record(path: str) -> dict[str, Any] | None:
     try:
         with open(path, encoding="utf-8") as file:
             value = json.loads(file.read(1 << 20))
-    except (OSError, ValueError):
+    except (OSError, ValueError, RecursionError):
         return None
     return value if isinstance(value, dict) else None

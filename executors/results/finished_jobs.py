@@ -22,8 +22,9 @@ from executors.results.collect import (
     merge_summary_values,
 )
 from executors.results.exit_status import TERMINATED
+from executors.results.incomplete_outputs import describe_damaged_file, describe_killed_writer
 from executors.results.outcome import Failure, Success
-from executors.results.output_files import add_files_to_result
+from executors.results.output_files import add_files_to_result, describe_linked_output
 from executors.results.pipe_errors import add_pipe_advice
 from executors.results.result_format import NoUsableResult, ResultFile
 from statemachine.schema.work import Work
@@ -62,6 +63,10 @@ def determine_job_outcome(
     verdict = _determine_outcome_of_process(
         folder, work, template, exit_record, stop_cause, run_command, notice, timeout_ms
     )
+    if exit_record is not None and (problem := _describe_incomplete_output(folder, template, exit_record, verdict)):
+        if exit_status.was_program_stopped(exit_record, stop_cause):
+            return classification.classify_job_outcome(exit_record, None, work, template, stop_cause, problem)
+        verdict = Failure("no_output", problem, verdict.exit_code)
     if isinstance(verdict, Success) or exit_record is None or stop_cause == "timeout":
         return verdict
     program_failure = _diagnose_failure_behind_launcher(
@@ -69,6 +74,32 @@ def determine_job_outcome(
     )
     failure = program_failure or verdict
     return add_pipe_advice(failure, folder.path, template) if exit_record.had_pipes else failure
+
+
+def _describe_incomplete_output(
+    folder: JobDir, template: Template, ended: ExitRecord, verdict: Success | Failure
+) -> str:
+    """Return an error message if an output is cut off or is only a link, or "" if the verdict stands."""
+    if isinstance(verdict, Failure):
+        return describe_killed_writer(ended, ()) if verdict.error_class == "no_output" else ""
+    has_result_file = folder.read_result_file() is not None
+    if verdict.stopped and not has_result_file:
+        return ""  # Only rules with `partial` have applied, which expect files that are cut off.
+    if problem := describe_killed_writer(ended, verdict.outputs):
+        return problem
+    if not has_result_file and not template.result:
+        return ""  # The output rules have verified their files.
+    for output in verdict.outputs:
+        try:
+            link = folder.out / output.path
+            if link.is_symlink():
+                return describe_linked_output(output.path, str(link.readlink()))
+            path = folder.find_output_path(output.path)
+            if path is not None and (problem := describe_damaged_file(path)):
+                return problem
+        except OSError:
+            continue  # The step that stores the file reports this error.
+    return ""
 
 
 def determine_command_outcome(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import sqlite3
 from collections import Counter
 from itertools import islice
@@ -11,7 +12,15 @@ from pathlib import Path
 import msgspec
 
 from executors.game_records import duplicates
-from executors.game_records.counting import RecordCountError, count_records, truncate_partial_line
+from executors.game_records.counting import (
+    RecordCountError,
+    count_records,
+    decompress_temporarily,
+    truncate_partial_line,
+)
+from executors.jobs.declared_outputs import OTHER_DIRS, make_glob_relative_to_job_dir
+from executors.process.shim_files import read_json_record
+from executors.results.incomplete_outputs import describe_damaged_file
 from executors.results.result_format import NoUsableResult, ResultFile, ResultOutput
 from executors.storage import directory_archive
 from executors.text.natural_order import numeric_sort_key
@@ -23,22 +32,41 @@ MAX_OUTPUTS = 1024
 MAX_LISTED = 4 * MAX_OUTPUTS
 #: Maximum length of an output's path, which is the limit of `types.Short`.
 MAX_NAME_CHARS = 256
-#: Subdirectories of the job directory, other than out/, in which an output rule may match files.
-OTHER_DIRS = ("tree", "home")
 #: Suffixes of the auxiliary files that SQLite creates next to a database.
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
+#: The links that an SSH host found instead of outputs: for each pattern, the name and target of one link.
+REMOTE_LINKS_FILE = "output-links.json"
+
+
+def _find_matching_link(folder: Path, rule: OutputRule, matches: list[Path]) -> list[str]:
+    """Return the name and the target of a symbolic link that matches a rule, or an empty list."""
+    # A pattern without wildcards does not match a dangling link.
+    for path in (*matches, _get_rule_base_directory(folder, rule) / rule.glob):
+        if os.path.islink(path):  # noqa: PTH114 - Path raises an error for a long pattern
+            return [path.name, str(path.readlink())]
+    remote_links = read_json_record(str(folder / REMOTE_LINKS_FILE)) or {}
+    return list(remote_links.get(make_glob_relative_to_job_dir(rule.glob), ()))
+
+
+def describe_linked_output(name: str, target: str) -> str:
+    return (
+        f"the output {name!r} is a symbolic link to {target!r}, and links are not published; make the program write a "
+        "copy, or declare the link's target as the output"
+    )
 
 
 def _describe_missing_output(folder: Path, rule: OutputRule) -> str:
     """Explain why a required rule matched nothing, including a mix-up of files and directories."""
     matches = list(islice(_get_rule_base_directory(folder, rule).glob(rule.glob), MAX_LISTED))
+    if link := _find_matching_link(folder, rule, matches):
+        return describe_linked_output(link[0], link[1])
     if not rule.directory and (directory := next((path for path in matches if path.is_dir()), None)):
         return (
             f"the output {directory.name!r} is a directory, but the pattern {rule.glob!r} matches only files; declare "
             f'it as {{ dir = "{rule.glob}", kind = "{rule.kind}" }} in ringrift.toml (`directory` in a template)'
         )
     if rule.directory and matches:
-        problem = "a file" if matches[0].is_file() else "empty or a link"
+        problem = "a file" if matches[0].is_file() else "empty"
         return f"the output {matches[0].name!r} is {problem}, but the template requires a directory with files"
     expected = "directory" if rule.directory else "file"
     return f"the program produced no {expected} matching {rule.glob!r}, which the template requires"
@@ -96,9 +124,9 @@ def _collect_files_as_outputs(
             continue
         counts = {}
         if rule.count or rule.counts:
-            if rule.count == "lines" and not completed:
-                truncate_partial_line(path)
             try:
+                if rule.count == "lines" and not completed:
+                    truncate_partial_line(path)
                 counts = {name: count_records(path, method) for name, method in rule.counts.items()}
                 unit_count = count_records(path, rule.count) if rule.count else 0
                 if rule.distinct and completed:
@@ -111,6 +139,10 @@ def _collect_files_as_outputs(
                 continue  # The stopped program left this file incomplete. Other files may be complete.
         elif not rule.directory and path.stat().st_size == 0:
             continue
+        elif problem := describe_damaged_file(path):
+            if completed:
+                raise NoUsableResult(problem)
+            continue
         outputs.append(ResultOutput(_move_file_into_output_dir(folder, path), rule.kind, counts))
     return outputs
 
@@ -119,9 +151,10 @@ def _count_duplicate_games(path: Path, moves_location: str, seen_games: set[byte
     """Return how many games in a file duplicate earlier games from this or other files. Raises RecordCountError."""
     duplicate_count = 0
     try:
-        for game in duplicates.hash_games_in_file(path, moves_location):
-            duplicate_count += game in seen_games
-            seen_games.add(game)
+        with decompress_temporarily(path) as plain_path:
+            for game in duplicates.hash_games_in_file(plain_path, moves_location):
+                duplicate_count += game in seen_games
+                seen_games.add(game)
     except (ValueError, KeyError, TypeError, sqlite3.Error) as error:
         raise RecordCountError(f"cannot read moves at {moves_location!r}: {error}") from error
     return duplicate_count

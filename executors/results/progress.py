@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 from collections import Counter
 from pathlib import Path
 
@@ -12,6 +10,7 @@ import regex
 from executors.jobs import output_patterns
 from executors.jobs.output_lines import read_output_since
 from executors.results.collect import MAX_QUOTED_CHARS
+from executors.results.growing_files import GrowingLineCount
 from executors.results.output_files import match_files_to_output_rules
 from executors.text import numbers
 from executors.types import Progress
@@ -58,8 +57,7 @@ class ProgressReader:
         self._rules = template.outputs[: last + 1]
         self._keywords = output_patterns.list_keywords(template.progress)
         self._output_offsets = {"stdout": 0, "stderr": 0}
-        self._read_offsets: dict[Path, int] = {}
-        self._lines: dict[Path, int] = {}
+        self._line_counts: dict[Path, GrowingLineCount] = {}
         self._last: Progress | None = None
         #: The reason why a line that matches the pattern yielded no progress. Empty if there is no such problem.
         self.parse_problem = ""
@@ -115,20 +113,5 @@ class ProgressReader:
 
     def _count_new_lines(self, path: Path) -> int:
         """Return the number of complete lines in a file, reading only the bytes added since the last poll."""
-        previous_offset = self._read_offsets.get(path, 0)
-        data, start = self._read_appended_bytes(path)
-        if start < previous_offset:
-            self._lines[path] = 0  # The file was truncated.
-        self._lines[path] = self._lines.get(path, 0) + data.count(b"\n")
-        self._read_offsets[path] = start + len(data)
-        return self._lines[path]
-
-    def _read_appended_bytes(self, path: Path) -> tuple[bytes, int]:
-        """Return the bytes added to a file since the last poll, up to a size limit, and their offset."""
-        offset = self._read_offsets.get(path, 0)
-        with contextlib.suppress(OSError), path.open("rb") as file:
-            size = os.fstat(file.fileno()).st_size
-            offset = 0 if size < offset else offset
-            file.seek(offset)
-            return file.read(min(size - offset, MAX_READ_BYTES)), offset
-        return b"", offset
+        line_count = self._line_counts.setdefault(path, GrowingLineCount(path))
+        return line_count.update_count(MAX_READ_BYTES)

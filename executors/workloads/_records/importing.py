@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-import lzma
 import os
-import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, fields, replace
@@ -16,6 +14,7 @@ import numpy as np
 
 from executors.game_records.conversion import MOVE_LINES, ImportRequest, Message, Progress, ShardReady, SourceReport
 from executors.game_records.formats import GameImportError
+from executors.storage.compression import DAMAGED_DATA_ERRORS
 from executors.workloads import shards
 from executors.workloads._records import formats
 from executors.workloads._records.formats import RecordFormat
@@ -64,7 +63,7 @@ class _Importer:
         for path in paths:
             try:
                 yield from self._import_file(path, report)
-            except (GameImportError, OSError, EOFError, UnicodeError, zlib.error, lzma.LZMAError) as error:
+            except (GameImportError, OSError, UnicodeError, *DAMAGED_DATA_ERRORS) as error:
                 reason = getattr(error, "strerror", None) or str(error)
                 if len(paths) == 1:
                     report.error = reason

@@ -11,10 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from executors.storage.compression import (
-    SIGNATURE_BYTES,
-    Compression,
     DecompressionError,
-    detect_compression,
+    detect_file_compression,
     read_decompressed,
 )
 from executors.storage.disk_errors import diagnose_error
@@ -51,10 +49,10 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
                     if stream.isatty():
                         raise fail(f"the backup {name} is a terminal; name a file or use a pipe.", EXIT_USAGE)
                     path = _write_temporary_copy(name, iter(partial(stream.read, CHUNK_BYTES), b""), cleanup)
-            compression = _detect_file_compression(path)
+            compression = detect_file_compression(path)
             if compression is not None and compression.opener is not None:
                 path = _write_temporary_copy(name, read_decompressed(path, compression.opener), cleanup)
-                compression = _detect_file_compression(path)
+                compression = detect_file_compression(path)
             if compression is not None:
                 raise fail(
                     f"the backup {name} is compressed with {compression.name}; decompress it with "
@@ -67,11 +65,6 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
         except (SnapshotDamaged, DecompressionError) as error:
             raise fail(f"the backup {name} is damaged: {error}; use another backup.", EXIT_USAGE) from error
         yield VerifiedBackup(name, path, contents)
-
-
-def _detect_file_compression(path: Path) -> Compression | None:
-    with path.open("rb") as file:
-        return detect_compression(file.read(SIGNATURE_BYTES))
 
 
 def _write_temporary_copy(name: str, chunks: Iterator[bytes], cleanup: ExitStack) -> Path:

@@ -35,7 +35,8 @@ def import_game_files(
     files: Annotated[
         list[Path],
         Argument(
-            help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2 or xz. For the "
+            help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2, xz or zstd. "
+            "For the "
             "built-in learner, also SGF, PGN, files with one line of moves per game, and directories."
         ),
     ],

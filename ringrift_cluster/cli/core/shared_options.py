@@ -101,7 +101,7 @@ BackupToRead = Annotated[
     str,
     Argument(
         parser=click.Path(),
-        help="A file created by `cluster backup`, or - for stdin. It may be compressed with gzip, xz or bzip2.",
+        help="A file created by `cluster backup`, or - for stdin. It may be compressed with gzip, xz, bzip2 or zstd.",
     ),
 ]
 Params = Annotated[list[str] | None, Option("--param", "-p", help="A job parameter, as NAME=VALUE. Can be repeated.")]

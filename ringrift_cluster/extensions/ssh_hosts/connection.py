@@ -37,12 +37,15 @@ from executors.process import (
     job_output,
     job_processes,
     kill_evidence,
+    leftover_processes,
     log_excerpt,
     log_files,
     log_writer,
     memory_samples,
     oom_kills,
     output_filters,
+    output_paths,
+    output_writers,
     program_start,
     shim,
     shim_files,
@@ -238,6 +241,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
+    modules += [leftover_processes, output_paths, output_writers]
     modules += [verified_marks, working_copies]
     modules += [checkpoint_recovery, publishing, direct_log, log_excerpt, stdio_choice]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import shutil
 from collections.abc import Collection, Coroutine, Mapping
@@ -21,6 +22,7 @@ import msgspec
 
 from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
+from executors.jobs.declared_outputs import make_glob_relative_to_job_dir
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, id_to_file_name
 from executors.machine import host
@@ -31,6 +33,7 @@ from executors.process import job_cache, kill_evidence, shim_files
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
+from executors.results.output_files import REMOTE_LINKS_FILE
 from executors.results.result_format import NoUsableResult
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.threads import run_in_thread_pool
@@ -45,7 +48,6 @@ from ringrift_cluster.extensions.ssh_hosts.files import (
     FileTransfer,
     count_body_bytes,
     extract_output_globs_from_result,
-    make_glob_relative_to_job_dir,
     validate_output_path,
 )
 from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
@@ -388,6 +390,8 @@ class SshDriver:
             directory_globs = [make_glob_relative_to_job_dir(rule.glob) for rule in template.outputs if rule.directory]
         if globs:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
+            if links := manifest["links"]:
+                await run_in_thread_pool(self._limits.disk, (folder / REMOTE_LINKS_FILE).write_text, json.dumps(links))
             for path, size in sorted(manifest["files"].items()):
                 await self._files.download_output(folder, validate_output_path(path), int(size))
         if template.state and not exit_record.get("signal"):

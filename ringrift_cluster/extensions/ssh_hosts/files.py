@@ -18,7 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
-from executors.results import output_files, result_format
+from executors.results import result_format
 from executors.results.result_format import decode_result
 from executors.storage.download import Download, OffsetStream
 from executors.storage.limits import RateLimiter
@@ -221,10 +221,6 @@ def extract_output_globs_from_result(result: bytes) -> list[str]:
 
 def _escape_glob(path: str) -> str:
     return "".join(f"[{c}]" if c in "*?[" else c for c in path)
-
-
-def make_glob_relative_to_job_dir(pattern: str) -> str:
-    return pattern if pattern.split("/")[0] in output_files.OTHER_DIRS else f"out/{pattern}"
 
 
 def validate_output_path(path: str) -> str:

@@ -199,11 +199,17 @@ class JobRequestHandler:
             return checkpoint_snapshot.take_snapshot(folder, work, previous, exact)._asdict()
 
     def list_output_files(self, name: str, globs: list[str]) -> dict[str, Any]:
-        """Return the sizes of the regular files that match `globs`, including SQLite sidecar files."""
+        """Return the sizes of the regular files that match `globs`, including SQLite sidecar files.
+
+        `links` has the name and target of one matching symbolic link per pattern, to explain a missing output.
+        """
+        links = {}
         folder, sizes = self._root.job_dir_path(name), {}
         job_root = folder.resolve()
         for pattern in globs:
             for path in folder.glob(pattern):
+                if path.is_symlink():
+                    links[pattern] = [path.name, os.readlink(path)]  # noqa: PTH115 - needs Python 3.9
                 for candidate in (path, *(path.with_name(path.name + suffix) for suffix in SQLITE_SIDECAR_SUFFIXES)):
                     if candidate.is_file() and not candidate.is_symlink() and job_root in candidate.resolve().parents:
                         sizes[candidate.relative_to(folder).as_posix()] = candidate.stat().st_size
@@ -211,7 +217,7 @@ class JobRequestHandler:
             raise ValueError(
                 f"the job produced {len(sizes)} matching output files, but the limit is {MAX_OUTPUT_FILES}"
             )
-        return {"files": sizes}
+        return {"files": sizes, "links": links}
 
     def pack_output_directories(self, name: str, globs: list[str]) -> dict[str, Any]:
         """Pack the directories that match `globs`. Return the path and size of each archive, by directory."""

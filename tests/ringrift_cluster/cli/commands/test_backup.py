@@ -400,8 +400,8 @@ def test_a_compressed_backup_is_restored_unless_it_is_damaged(
 
 @pytest.mark.parametrize(
     ("content", "command"),
-    [(b"\x28\xb5\x2f\xfd...", "zstd -d"), (b"PK\x03\x04...", "unzip"), (gzip.compress(b"PK\x03\x04..."), "unzip")],
-    ids=["zstd", "zip", "zip in gzip"],
+    [(b"\x04\x22\x4d\x18...", "lz4 -d"), (b"PK\x03\x04...", "unzip"), (gzip.compress(b"PK\x03\x04..."), "unzip")],
+    ids=["lz4", "zip", "zip in gzip"],
 )
 def test_another_compression_is_refused_with_its_command(cli: Any, file: Path, content: bytes, command: str) -> None:
     file.write_bytes(content)

@@ -127,6 +127,20 @@ async def test_output_rules_and_the_result_command_work_on_the_host(server: Sshd
         assert sorted(output.path for output in row.outputs) == ["a-17.jsonl", "tree/b.txt"]
 
 
+async def test_a_host_waits_for_a_compressor_and_names_a_linked_output(server: Sshd, tmp_path: Path) -> None:
+    rules = (OutputRule("games.gz", "games", "lines", "games"),)
+    async with run_ssh_gateway(server, tmp_path) as gateway:
+        script = "(sleep 0.2; seq 9) | gzip > out/games.gz &"
+        compressing = gateway.assign_job("w1", Template(("sh", "-c", script), outputs=rules))
+        await gateway.wait_for_work_status("w1")
+        assert gateway.cluster.state.jobs[compressing.job].counts == {"games": 9}
+
+        script = "seq 9 > out/shard-3; ln -s shard-3 out/games.gz"
+        linking = gateway.assign_job("w2", Template(("sh", "-c", script), outputs=rules))
+        await wait_until_async(lambda: gateway.cluster.state.jobs[linking.job].error)
+        assert "shard-3" in gateway.cluster.state.jobs[linking.job].error
+
+
 async def test_a_checkpoint_goes_with_its_item_from_host_to_host(server: Sshd, tmp_path: Path) -> None:
     code = """
 import json, os, sys

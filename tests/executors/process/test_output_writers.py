@@ -1,0 +1,153 @@
+"""The writers of outputs may finish after the program has exited, and daemons do not delay the job."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from executors.jobs.declared_outputs import list_output_patterns
+from executors.jobs.job_dir import JobDir
+from executors.process import control as process_control
+from executors.process.leftover_processes import parse_lsof_listing
+from executors.results.finished_jobs import determine_job_outcome
+from statemachine.settings.templates import OutputRule, Template
+from tests.executors.process.shims import BOOT_ID, ShimJob, run_under_shim
+from tests.executors.results.launched_jobs import create_job_dir
+from tests.executors.results.outcomes import work
+
+pytestmark = pytest.mark.system
+
+RULES = (OutputRule("**/games*", "games", "lines", "games"), OutputRule("*.log", "report", optional=True))
+TEMPLATE = Template(("p",), outputs=(*RULES, OutputRule("net", "model", optional=True, directory=True)))
+#: Outlasts the second that the filter of a log gets.
+SLOW = "sleep 1.2"
+#: Start a process that keeps the redirections of this command, and wait until it runs.
+HANG = "{ (touch up; exec sleep 600) & until [ -e up ]; do sleep 0.01; done; }"
+RESULT = '{"outputs": [{"path": "data", "kind": "games"}]}'
+WITHOUT_PROC = """
+import os, sys
+sys.path.append(sys.argv[1])
+import job_processes, memory_samples, shim
+del os.waitid
+job_processes.read_proc_stat = lambda pid: None
+memory_samples.list_descendants = lambda pid: []
+shim.main(sys.argv[2])
+"""
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> JobDir:
+    folder = create_job_dir(tmp_path)
+    folder.out.mkdir()
+    return folder
+
+
+@contextmanager
+def run_script(folder: JobDir, script: str, **fields: object) -> Iterator[ShimJob]:
+    with run_under_shim(folder.path, ("bash", "-c", script), outputs=list_output_patterns(TEMPLATE), **fields) as job:
+        yield job
+
+
+def count_games(folder: JobDir, script: str) -> int:
+    with run_script(folder, script) as job:
+        assert job.wait_for_exit().killed_writers == ()
+    return determine_job_outcome(folder, work(), TEMPLATE, "", bytes).counts["games"]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"sleep 600 & seq 9 > >( (cat; {SLOW}) | gzip > out/games.gz)",
+        f"seq 4 > out/games; seq 5 > >({SLOW}; gzip > out/games.gz)",
+        f"seq 4 > out/games; seq 5 > >(exec sh -c '{SLOW}; cat > $0' out/games2)",
+        "(seq 4; sleep 0.2; seq 5) | gzip > out/games.gz &",
+        "(sleep 0.2; seq 9 > draft; mv draft out/games) &",
+        "exec > out/games; setsid sh -c 'seq 4; sleep 0.2; seq 5' &",
+    ],
+    ids=["compressor", "late subshell", "late program", "pipeline", "late background process", "own session"],
+)
+def test_a_writer_finishes_its_output(folder: JobDir, script: str) -> None:
+    assert count_games(folder, script) == 9
+
+
+@pytest.mark.parametrize(
+    "daemon",
+    [
+        HANG,
+        f"{HANG} > out/unpublished",
+        f"{HANG} > out/server.log",
+        f"{HANG} 3< out/games",
+        f"exec > >(tee out/job.log); {HANG}",
+        "true | sleep 600 &",
+        "setsid yes > /dev/null &",
+    ],
+)
+def test_a_daemon_does_not_get_the_grace_period(folder: JobDir, daemon: str) -> None:
+    assert count_games(folder, f"seq 9 > out/games; {daemon}") == 9
+
+
+def test_a_failed_program_does_not_wait_for_its_writers(folder: JobDir) -> None:
+    with run_script(folder, f"{HANG} > out/games; exit 3") as job:
+        assert job.wait_for_exit().code == 3
+
+
+@pytest.mark.parametrize(
+    ("script", "path"),
+    [
+        (f"{HANG} >> out/games", "out/games"),
+        (f"mkdir out/net; {HANG} > out/net/weights", "out/net/weights"),
+        (f"echo '{RESULT}' > result.json; {HANG} > out/data", "out/data"),
+        (f"{HANG} > out/data", "out/data"),
+    ],
+    ids=["file", "directory", "result.json", "result command"],
+)
+def test_a_killed_writer_fails_the_job(folder: JobDir, script: str, path: str) -> None:
+    with run_script(folder, f"seq 9 | tee out/games > out/data; {script}", grace_s=0.0, result=("r",)) as job:
+        assert [writer.path for writer in job.wait_for_exit().killed_writers][:1] == [path]
+    template = Template(("p",), outputs=TEMPLATE.outputs, result=("r",))
+    failure = determine_job_outcome(folder, work(), template, "", RESULT.encode)
+    assert failure.error_class == "no_output"
+    assert path in failure.error
+
+
+@pytest.mark.parametrize("cause", ["kill", "lease"])
+def test_a_kill_request_and_the_lease_end_the_wait(folder: JobDir, cause: str) -> None:
+    until_exit = "until grep -qs zombie /proc/$$/status; do sleep 0.01; done"
+    script = f"exec 3> out/games; ({until_exit}; echo alone; sleep 600) &"
+    with run_script(folder, script, margin_s=1_000.0) as job:
+        job.wait_for_lines("alone")
+        if cause == "kill":
+            process_control.request_job_kill(job.shim, BOOT_ID)
+        else:
+            job.set_lease(999.0)
+        record = job.wait_for_exit()
+    assert record.killed_writers[0].path == "out/games"
+
+
+def test_the_compressor_of_a_stopped_program_finishes(folder: JobDir) -> None:
+    compressor = "trap '' TERM; (echo ready >&4; cat; sleep 0.2) | gzip > out/games.gz"
+    script = f"trap 'echo 1 >&3; exit 0' TERM; exec 4>&1 3> >({compressor}); while :; do sleep 0.01; done"
+    with run_script(folder, script) as job:
+        job.wait_for_lines("ready")
+        job.request_stop()
+        assert job.wait_for_exit().cause == "stop"
+    assert gzip.decompress((folder.out / "games.gz").read_bytes()) == b"1\n"
+
+
+@pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof")
+def test_writers_are_found_without_proc(folder: JobDir, monkeypatch: pytest.MonkeyPatch) -> None:
+    *interpreter, script = process_control.SHIM
+    monkeypatch.setattr(process_control, "SHIM", (*interpreter, "-c", WITHOUT_PROC, str(Path(script).parent)))
+    assert count_games(folder, f"sleep 600 & exec > out/games.gz; seq 9 > >( (cat; {SLOW}) | gzip)") == 9
+
+
+def test_both_ends_of_a_macos_pipe_are_matched() -> None:
+    listing = "p7|R1|ccat|f1|a |tPIPE|d0xa|n->0xb|p8|R1|cgzip|f0|a |tPIPE|d0xb|n->0xa|f1|aw|tREG|i5|n/job/out/games.gz|"
+    feeder, compressor = parse_lsof_listing(listing.replace("|", "\n"))
+    assert feeder.written_pipes == {compressor.stdin_pipe}
+    assert compressor.written_paths == {"/job/out/games.gz"}
