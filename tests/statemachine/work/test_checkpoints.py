@@ -334,7 +334,7 @@ def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(or
     cluster.apply_steps(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
     assert targets(cluster) == ["storage", "voter"]
     cluster.apply_steps(DrainPeer("storage", True, "a test"))
-    assert targets(cluster) == ["voter"]
+    assert targets(cluster) == ["voter", "storage"]
     cluster.apply_steps(AddHolder(ONE, "voter"))
     assert targets(cluster) == []
 
