@@ -129,6 +129,7 @@ def disaster(site: Site, monkeypatch: pytest.MonkeyPatch) -> Disaster:
     monkeypatch.setattr(restore, "save_restore_progress", save_interruptibly)
     monkeypatch.setattr(maintenance, "run_command", lambda *command: disaster.add_voter("a", is_first=True))
     monkeypatch.setattr(on_machine, "choose_bind_address", lambda host, ports: (host, []))
+    monkeypatch.setattr(on_machine, "is_release_intact", lambda release_dir: True)
     monkeypatch.setattr(NodeService, "ensure_survives_logout", lambda service: None)
     monkeypatch.setattr(NodeMaintenanceHandler, "_query_local_node", lambda node, probe: None)
     monkeypatch.setattr(NodeMaintenanceHandler, "_install_wheel_as_release", lambda *arguments: None)
