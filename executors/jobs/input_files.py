@@ -2,7 +2,7 @@
 
 A file's mode does not stop root or the file's owner, so every program gets its own copies: a reflink where the file
 system has them, or else an idle copy of `working_copies`, or else a new copy. Only inputs that do not fit on the disk
-twice are hard links to the stored files. The shim then makes their mode apply to root too.
+twice, or take too long to copy, are hard links to the stored files. The shim then makes their mode apply to root too.
 
 This file is also sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
@@ -27,6 +27,8 @@ from executors.storage.working_copies import COARSEST_TIME_NS, WorkingCopies
 STATE_DIR = "inputs/state"
 #: A window or another input of up to this size is copied even if the copy crosses the low-disk threshold.
 ALWAYS_COPIED_BYTES = 256 << 20
+#: After this time, the remaining large inputs are linked, so that the job starts within the default `start_within_ms`.
+MAX_COPYING_S = 120.0
 #: Prefix of the inputs that form a training window. Their names sort by age.
 _WINDOW_PREFIX = "games-"
 _STEP_NS = 10_000_000
@@ -79,6 +81,7 @@ class _FilePlacement:
     def __init__(self, job_dir: Path, copies: WorkingCopies | None) -> None:
         self._job_dir = job_dir
         self._copies = copies
+        self._deadline_s = time.monotonic() + MAX_COPYING_S
         #: Sources by target. A group that does not fit as a whole is linked, so that its copies do not fill the disk.
         self.groups: list[dict[Path, Path]] = []
         self.aliases: dict[Path, list[Path]] = {}
@@ -109,13 +112,14 @@ class _FilePlacement:
     def _copy_or_link_files(self, group: Mapping[Path, Path]) -> None:
         remaining_bytes = sum(source.stat().st_size for source in group.values())
         is_small = remaining_bytes <= ALWAYS_COPIED_BYTES
-        has_room = True
+        can_copy = True
         for target, source in group.items():
-            if self._copies is not None and has_room:
-                has_room = self._copies.make_room(remaining_bytes)  # Repeated, because other jobs use the disk too.
+            if self._copies is not None and can_copy:
+                # The room is checked for every file, because other jobs use the disk too.
+                can_copy = time.monotonic() < self._deadline_s and self._copies.make_room(remaining_bytes)
             remaining_bytes -= source.stat().st_size
             # A program that only queries a database may still write to it, for example to change the journal mode.
-            if has_room or is_small or is_sqlite_database(source):
+            if can_copy or is_small or is_sqlite_database(source):
                 copy_scratch_file(source, target)
                 _copy_times_and_writable_mode(source, target)
                 self.sources_by_copy[target] = source

@@ -263,7 +263,9 @@ def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> No
         async with run_storage_maintenance(one, two), AsyncClient(f"{made.url}/two") as client:
             assert await client.download(digest, target) == len(data)
             assert target.read_bytes() == data
-            two.blobs.path_for_digest(digest).write_bytes(data[::-1])
+            corrupt_file = tmp_path / "corrupt"
+            corrupt_file.write_bytes(data[::-1])
+            two.blobs.add_verified_file(corrupt_file, digest)  # The node would notice a write to its stored file.
             with pytest.raises(Refused) as refused:
                 await client.download(digest, tmp_path / "broken.pt")
             assert refused.value.code == "digest_mismatch"

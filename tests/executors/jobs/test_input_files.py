@@ -129,9 +129,15 @@ def test_idle_copies_expire_with_their_source_their_age_and_their_process(blobs:
     assert not read_idle_copies(blobs)
 
 
-def test_without_room_only_large_inputs_are_linked(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("shortage", ["room", "time"])
+def test_without_room_or_time_only_large_inputs_are_linked(
+    blobs: BlobStore, shortage: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(input_files, "ALWAYS_COPIED_BYTES", len(DATA))
-    blobs.working_copies.measure_room_bytes = lambda: 0
+    if shortage == "room":
+        blobs.working_copies.measure_room_bytes = lambda: 0
+    else:
+        monkeypatch.setattr(input_files, "MAX_COPYING_S", 0)
     inputs = start_job(blobs, "job", {"init": DATA, "games-1": b"games", "games-2": SQLITE_HEADER})
     assert [path.name for path in inputs.iterdir() if path.stat().st_nlink > 1] == ["games-1"]
     assert (inputs.parent / LINKED_INPUTS_FILE).exists()
