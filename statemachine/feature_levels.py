@@ -324,6 +324,10 @@ MANUAL_PROMOTIONS = 7
 PROGRESS_TIMES = 7
 #: Nodes report their controllers and other background tasks that keep failing.
 FAILING_TASKS = 7
+#: A job completes only when its model and training state have a second copy, and its node reports that upload.
+OUTPUT_UPLOADS = 7
+#: A model without a reachable copy cannot become the champion, and its gating match ends.
+REACHABLE_CHAMPIONS = 7
 #: A node is not blamed for a job that may be waiting for an older checkpoint from another node.
 OLDER_CHECKPOINT_WAITS = 7
 #: A cluster that is created at this level keeps a second copy of games where there is room.

@@ -65,6 +65,11 @@ def is_available(state: State, digest: str) -> bool:
     return not is_artifact_lost(state, digest)
 
 
+def is_promotable_file(state: State, digest: str) -> bool:
+    """Return whether the copies of a model allow its promotion, so that a gating match is worth playing."""
+    return is_available(state, digest) and not availability.lacks_copy_for_promotion(state, digest)
+
+
 def has_lost_input(state: State, item: Work) -> bool:
     """Return whether a pending work item needs an input file that is lost."""
     return item.status is WorkStatus.PENDING and _is_any_artifact_lost(state, item.reads)

@@ -19,11 +19,7 @@ from statemachine.champions.periods import record_champion
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import (
-    MODELS_SHARED_BY_BRANCHES,
-    PROMOTION_OF_REJECTED_MODELS,
-    UNGATED_PROMOTION,
-)
+from statemachine.feature_levels import MODELS_SHARED_BY_BRANCHES, PROMOTION_OF_REJECTED_MODELS, UNGATED_PROMOTION
 from statemachine.models import collapses, training_line
 from statemachine.models.rejections import SKIPPED
 from statemachine.origins import get_model_origin
@@ -35,6 +31,7 @@ from statemachine.tallies import total_games
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Evidence, ReasonCode
+from statemachine.work.availability import lacks_copy_for_promotion
 
 
 def participant_model_digest(participant: str) -> str:
@@ -119,6 +116,7 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
         )
     _check_promotable_status(txn, model)
     _check_promotion_evidence(txn, cmd, champion)
+    _check_reachable_copy(txn, cmd.model)
     demote_champion(txn, cmd.config, champion)
     totals = config_totals(txn, cmd.config)
     spent = {} if totals.spent is UNSET else {"spent": totals.spent}
@@ -158,6 +156,17 @@ def _check_promotable_status(txn: Txn, model: Model) -> None:
     elif model.digest not in txn.artifacts.rows:
         # The files of rejected models, and of candidates whose gauntlet failed to run, are eventually deleted.
         raise Refused(Code.CONFLICT, f"the file of model {name} has been deleted; upload it again first")
+
+
+def _check_reachable_copy(txn: Txn, digest: str) -> None:
+    if lacks_copy_for_promotion(txn.state, digest):
+        holders = txn.artifacts.require(digest).holders
+        remedy = f"start {' or '.join(holders[:3])}" if holders else "upload the file again"
+        raise Refused(
+            Code.CONFLICT,
+            f"model {digest[:12]} cannot become the champion, because no reachable node has its file; {remedy}, "
+            "or choose another model",
+        )
 
 
 def _build_promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
@@ -229,6 +238,7 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = Period
         raise Refused(
             Code.CONFLICT, f"the file of model {cmd.model[:12]} has been deleted; roll back to a more recent champion"
         )
+    _check_reachable_copy(txn, cmd.model)
     demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from statemachine.feature_levels import REACHABLE_CHAMPIONS
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -19,6 +20,18 @@ def is_artifact_unavailable(state: State, digest: str) -> bool:
         if peer is not None and peer.status in REACHABLE:
             return False
     return not find_object_store_proxy_nodes(state, artifact)
+
+
+def lacks_copy_for_promotion(state: State, digest: str) -> bool:
+    """Return whether a model may not become the champion, because self-play could not get its file.
+
+    A holder that is not a node, such as an object store, has no status and counts as reachable.
+    """
+    if not state.cluster.supports(REACHABLE_CHAMPIONS):
+        return False
+    artifact = state.artifacts.get(digest)
+    holders = map(state.peers.get, artifact.holders) if artifact is not None else ()
+    return not any(peer is None or peer.status in REACHABLE for peer in holders)
 
 
 def describe_node_retirement(state: State, node: str) -> str:

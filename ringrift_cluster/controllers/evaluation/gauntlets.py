@@ -57,6 +57,7 @@ from statemachine.types import Evidence, ReasonCode
 MAX_FAILED_EVALUATIONS = 3
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 1_024
+LOST_CANDIDATE = "the candidate's model file is no longer available on any node"
 
 
 def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = True) -> list[Command]:
@@ -88,7 +89,7 @@ def _conclude_or_continue(
     calibration_sample = seat_calibration.self_play_sample if seat_calibration else None
     sprt_result = sprt.evaluate_sprt(test, calibration_sample)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
-    if is_calibrating or not sprt_result.verdict:
+    if is_calibrating or not sprt_result.verdict or not check.may_conclude:
         note = _describe_player_whose_file_is_lost(state, test)
         if note:
             return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
@@ -165,7 +166,7 @@ def _describe_player_whose_file_is_lost(state: State, test: Gauntlet) -> str:
     spec = test.spec
     opponent = participant_model_digest(spec.opponent)
     if is_artifact_lost(state, spec.candidate):
-        return "the candidate's model file is no longer available on any node"
+        return LOST_CANDIDATE
     champion = queries.champion_digest(state, spec.config)
     if opponent and opponent != champion and is_artifact_lost(state, opponent):
         return "the opponent's model file is no longer available on any node"

@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.experiments.growth_rules import (
     explain_growth_hold,
 )
 from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
-from ringrift_cluster.controllers.training.promotion import RETEST_AFTER_MS
+from ringrift_cluster.controllers.training.promotion import RETEST_AFTER_MS, UNREACHABLE_CANDIDATE
 from ringrift_cluster.controllers.training.selfplay import queue_initial_model_creation
 from ringrift_cluster.controllers.training.train import (
     build_training_items,
@@ -54,6 +54,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Evidence
+from statemachine.work.availability import lacks_copy_for_promotion
 
 #: An attempt ends when this many of its models have not won.
 MAX_MODELS = 3
@@ -104,7 +105,10 @@ def plan_attempt(state: State, attempt: Branch) -> Decision:
         return obstacle
     config, champion = state.configs()[key], queries.champion_digest(state, key)
     candidates = [digest for digest in queries.candidate_digests(state, key) if may_skip_gating_match(state, digest)]
+    candidates = [digest for digest in candidates if is_available(state, digest)]
     if candidates:
+        if lacks_copy_for_promotion(state, candidates[0]):
+            return UNREACHABLE_CANDIDATE
         evidence = Evidence(kind=UNGATED if champion else "initial", note="the newest model of the larger network")
         return [PromoteModel(key, candidates[0], champion, evidence)]
     if not champion:
@@ -114,6 +118,8 @@ def plan_attempt(state: State, attempt: Branch) -> Decision:
     model = state.models[champion]
     if training := find_unfinished_training_item(state, key):
         return repair_unfinished_training(state, config, training) or build_wait_for_item(training)
+    if lacks_copy_for_promotion(state, champion):
+        return UNREACHABLE_CANDIDATE
     if not model.generation:
         return _queue_training(state, attempt, config)
     return _test_or_train_again(state, attempt, config, model)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ringrift_cluster.controllers.training.manual_promotions import list_passed_candidates
-from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.controllers.work_items import is_available, is_promotable_file
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import SkipCandidate
@@ -34,7 +34,7 @@ def list_overtaken_candidates(state: State, key: str, config: GameConfig, valida
         return []
     digests = queries.candidate_digests(state, key)
     candidates = [state.models[digest] for digest in digests if is_trained_by_pipeline(state, digest)]
-    playable = (model for model in candidates if model.digest in validated and is_available(state, model.digest))
+    playable = (model for model in candidates if model.digest in validated and is_promotable_file(state, model.digest))
     newest_playable_seq = max((model.seq for model in playable if config.gate.promote == "test"), default=0)
     newest_tested_seq = max(champion.seq, _find_seq_of_newest_tested_model(state, key, candidates))
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 from itertools import count
 
 from ringrift_cluster.controllers.evaluation.gauntlets import (
+    LOST_CANDIDATE,
     advance_gauntlet,
     build_gating_match_command,
     conclude_without_verdict,
@@ -40,7 +41,7 @@ from ringrift_cluster.controllers.training.overtaken import (
     skip_candidates,
 )
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
-from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.controllers.work_items import is_promotable_file
 from ringrift_cluster.scheduler.match_budget import may_start_gating_match, may_start_routine_match
 from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
@@ -68,6 +69,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.types import Evidence, ReasonCode
+from statemachine.work.availability import lacks_copy_for_promotion
 
 #: Delay before a failed gating match is retried. The delay doubles with each failure.
 RETEST_AFTER_MS = 600_000
@@ -76,6 +78,9 @@ RETEST_AFTER_MS = 600_000
 MAX_TESTS = 5
 
 _NO_CANDIDATE = StageObstacle(Wait.STAGE, "waiting for a candidate", awaited_stage="training")
+UNREACHABLE_CANDIDATE = StageObstacle(
+    Wait.NODE, "no reachable node has the new model", "start a node that has the file"
+)
 _NO_BASELINE_RESULT = StageObstacle(Wait.TURN, "waiting for the baseline check of a candidate")
 _NO_MATCH_TIME = StageObstacle(
     Wait.TURN, "matches have used their share of the machine time; the newest candidate is tested later"
@@ -169,7 +174,7 @@ def list_untested_candidates(state: State, key: str) -> list[str]:
     if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
     undecided = _find_inconclusive_gating_matches(state, key)
-    return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
+    return [digest for digest in waiting if digest not in undecided and is_promotable_file(state, digest)]
 
 
 def _find_inconclusive_gating_matches(state: State, key: str) -> dict[str, Gauntlet]:
@@ -189,7 +194,7 @@ def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> li
     due_candidates = []
     for digest in reversed(queries.candidate_digests(state, key)):
         failures = get_failed_gauntlets_of_candidate(state.models[digest])
-        if failures is None or not is_available(state, digest):
+        if failures is None or not is_promotable_file(state, digest):
             continue
         delay_ms = RETEST_AFTER_MS << (min(failures.count, MAX_TESTS) - 1)
         is_retry_due = failures.count < MAX_TESTS and state.now_ms >= failures.at_ms + delay_ms
@@ -209,9 +214,12 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
         trusted = [digest for digest in validated if may_skip_gating_match(state, digest)]
-        return [PromoteModel(key, trusted[0], "", evidence)] if trusted else NO_FIRST_MODEL
+        for digest in trusted:
+            if not lacks_copy_for_promotion(state, digest):
+                return [PromoteModel(key, digest, "", evidence)]
+        return UNREACHABLE_CANDIDATE if trusted else NO_FIRST_MODEL
     for digest in validated:
-        if needs_no_gating_match(state, config, digest, champion) and is_available(state, digest):
+        if needs_no_gating_match(state, config, digest, champion) and is_promotable_file(state, digest):
             return [PromoteModel(key, digest, champion, Evidence(kind=UNGATED, note="gate.promote is `always`"))]
 
     obstacle = _NO_CANDIDATE
@@ -237,7 +245,7 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
         inconclusive_tests = _find_inconclusive_gating_matches(state, key)
         for digest in reversed(validated):
             test = inconclusive_tests.get(digest)
-            if test is None or not is_available(state, digest):
+            if test is None or not is_promotable_file(state, digest):
                 continue
             if not may_start_routine_match(state, key, config):
                 obstacle = _NO_MATCH_TIME
@@ -279,6 +287,8 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     if against_champion and (change := _describe_changed_conditions(state, config, test)):
         note = f"{change} changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
+    if is_promotable and lacks_copy_for_promotion(state, spec.candidate):
+        return [conclude_without_verdict(test, GauntletStatus.ABANDONED, LOST_CANDIDATE)]
     commands = advance_gauntlet(state, config, test)
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:

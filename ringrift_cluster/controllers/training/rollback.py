@@ -38,6 +38,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
+from statemachine.work.availability import lacks_copy_for_promotion
 
 
 def check_champion_regressions(state: State) -> list[Command]:
@@ -125,6 +126,8 @@ def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, 
 def _roll_back_champion(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
     previous_model = state.models[predecessor]
     if previous_model.status is not ModelStatus.FORMER or predecessor not in state.artifacts:
+        return []
+    if lacks_copy_for_promotion(state, predecessor):
         return []
     won, drawn, lost = wins_draws_losses(test.tally)
     result = f"{won + drawn / 2:g} points in {won + drawn + lost} games"

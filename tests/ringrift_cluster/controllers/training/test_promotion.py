@@ -21,7 +21,13 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
+from statemachine.feature_levels import (
+    EXACT_LLR,
+    REACHABLE_CHAMPIONS,
+    REPEATABLE_GATING,
+    SUPPORTED_FEATURE_LEVEL,
+    TEST_CONDITIONS,
+)
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence
@@ -79,7 +85,7 @@ def verdicts(cluster: StateMachineCluster) -> list[str]:
 
 @pytest.mark.parametrize(
     ("level", "status"),
-    [(REPEATABLE_GATING - 1, ModelStatus.REJECTED), (SUPPORTED_FEATURE_LEVEL, ModelStatus.CANDIDATE)],
+    [(REPEATABLE_GATING - 1, ModelStatus.REJECTED), (REACHABLE_CHAMPIONS - 1, ModelStatus.CANDIDATE)],
 )
 def test_a_lost_candidate_is_abandoned_and_does_not_block_others(level: int, status: ModelStatus) -> None:
     cluster = decided(league(level))
@@ -101,6 +107,30 @@ def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_r
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     assert {i.digest for one in waiting(cluster) for i in one.inputs} == {CANDIDATE, OLD}
+
+
+@pytest.mark.parametrize("wins", [0, 200])
+def test_the_match_of_an_unreachable_candidate_ends_and_is_repeated_when_its_node_returns(wins: int) -> None:
+    cluster = decided(league())
+    if wins:
+        result = build_pair_result(participant("candidate"), participant("champion"), wins=wins, losses=10)
+        item = waiting(cluster)[0].work
+        cluster.apply_steps(claim_work("c", work_types=("evaluation",)), complete_job(item, match=result))
+    for pause_ms in (cluster.state.timing.dead_after_ms + 2_000, RETEST_AFTER_MS):
+        decided(cluster.advance_time(pause_ms, beating=("a", "b")))
+        assert (verdicts(cluster), waiting(cluster)) == ([GauntletStatus.ABANDONED], [])
+        assert cluster.state.index.champions[CONFIG] == CHAMPION
+    cluster.apply_steps(join_node("c", incarnation=2))
+    assert running(decided(cluster)) == [CANDIDATE]
+
+
+def test_a_first_model_is_promoted_only_while_its_file_is_reachable() -> None:
+    cluster = given(define_template(), define_game_config(), join_node("c"), *train_candidate("candidate"))
+    cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
+    cluster.apply_steps(DropHolder(CANDIDATE, "trainer"))
+    assert run_gauntlets(cluster.state) == []
+    cluster.apply_steps(AddHolder(CANDIDATE, "c"))
+    assert decided(cluster).state.index.champions[CONFIG] == CANDIDATE
 
 
 def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
