@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+import contextlib
+from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 
@@ -18,3 +19,22 @@ async def run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> None
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextlib.asynccontextmanager
+async def run_in_background(coroutine: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
+    """Run a coroutine in a task, which is cancelled at the end of the block."""
+    task = asyncio.create_task(coroutine)
+    try:
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def wait_for_task(task: asyncio.Task[None], timeout_s: float) -> bool:
+    """Return whether a task has ended within the timeout, or raise its error. The task is not cancelled."""
+    await asyncio.wait([task], timeout=timeout_s)
+    if task.done():
+        task.result()
+    return task.done()

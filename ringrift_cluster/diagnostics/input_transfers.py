@@ -1,4 +1,4 @@
-"""Explains which file a starting job waits for, where the file comes from, and how far its transfer has got."""
+"""Explains which input or output a job waits for, which route the file takes, and how far its transfer has got."""
 
 from __future__ import annotations
 
@@ -36,6 +36,22 @@ def find_input_transfer_obstacle(state: State, first_job: Job) -> Obstacle | Non
     return None
 
 
+def find_output_upload_obstacle(state: State, job: Job) -> Obstacle | None:
+    """Return the obstacle of a live job whose program has ended, and that waits for the upload of an output."""
+    upload = job.output_upload
+    if not upload:
+        return None
+    file = f"output {upload.digest[:12]} ({_format_size(upload.size_bytes)})"
+    if not upload.target:
+        text = f"no live storage node or voter can take its {file}"
+    elif upload.error:
+        text = f"the upload of its {file} to {upload.target} has failed and will be retried: {upload.error}"
+    else:
+        progress = _describe_progress(state, upload.done_bytes, upload.size_bytes, upload.at_ms)
+        text = f"its {file} is being uploaded to {upload.target}: {progress}"
+    return Obstacle("output_upload", f"the program has ended, and {text}")
+
+
 def advise_on_unavailable_input(state: State, item: Work) -> str:
     """Return a message suffix with the remedy if no reachable node has one of an item's inputs, or an empty string."""
     digest = next((digest for digest in item.reads if is_artifact_unavailable(state, digest)), "")
@@ -71,9 +87,13 @@ def _describe_reported_transfer(state: State, job: Job, row: Artifact, transfer:
         route += f", which is uploading it to {transfer.target}"
     if not transfer.done_bytes:
         return f"{_name_file(row)} {route}: the transfer is queued"
-    percent = min(100 * transfer.done_bytes // max(row.size_bytes, 1), 100)
-    age_s = (state.now_ms - transfer.at_ms) // 1000
-    return f"{_name_file(row)} {route}: {percent} % transferred as of {age_s} s ago"
+    progress = _describe_progress(state, transfer.done_bytes, row.size_bytes, transfer.at_ms)
+    return f"{_name_file(row)} {route}: {progress}"
+
+
+def _describe_progress(state: State, done_bytes: int, size_bytes: int, at_ms: int) -> str:
+    percent = min(100 * done_bytes // max(size_bytes, 1), 100)
+    return f"{percent} % transferred as of {(state.now_ms - at_ms) // 1000} s ago"
 
 
 def _describe_unreported_transfer(row: Artifact) -> str:
@@ -81,5 +101,8 @@ def _describe_unreported_transfer(row: Artifact) -> str:
 
 
 def _name_file(row: Artifact) -> str:
-    size = f"{row.size_bytes / MIB:.1f} MiB" if row.size_bytes >= MIB else f"{row.size_bytes} B"
-    return f"{row.kind} {row.digest[:12]} ({size})"
+    return f"{row.kind} {row.digest[:12]} ({_format_size(row.size_bytes)})"
+
+
+def _format_size(size_bytes: int) -> str:
+    return f"{size_bytes / MIB:.1f} MiB" if size_bytes >= MIB else f"{size_bytes} B"

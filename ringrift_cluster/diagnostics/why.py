@@ -16,7 +16,11 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs, requirements
-from ringrift_cluster.diagnostics.input_transfers import advise_on_unavailable_input, find_input_transfer_obstacle
+from ringrift_cluster.diagnostics.input_transfers import (
+    advise_on_unavailable_input,
+    find_input_transfer_obstacle,
+    find_output_upload_obstacle,
+)
 from ringrift_cluster.diagnostics.node_survey import (
     NodeRestrictions,
     NodeSurvey,
@@ -37,6 +41,7 @@ from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import OUTPUT_UPLOADS
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.origins import is_pipeline_item
 from statemachine.query_results import Reason, Why
@@ -127,14 +132,16 @@ class SchedulingExplainer:
     def _explain_live_item(self, item: Work, job: Job, message: str) -> Why:
         """Complete the description of a live job with the file and the node that it waits for."""
         reasons: tuple[Reason, ...] = ()
-        if obstacle := find_input_transfer_obstacle(self._state, job):
+        if obstacle := find_input_transfer_obstacle(self._state, job) or find_output_upload_obstacle(self._state, job):
             message += f"; {obstacle.detail}"
             reasons = (Reason(obstacle.code, 1, obstacle.detail),)
         message += self._describe_wait_for_unreachable_node(job) or self._describe_possible_upload(job)
         return Why(item.status, message, reasons)
 
     def _describe_possible_upload(self, job: Job) -> str:
-        """Return a message suffix for a running job on an ephemeral node, which does not report its program's exit."""
+        """Return a message suffix for a running job on an ephemeral node that cannot report its upload yet."""
+        if self._state.cluster.supports(OUTPUT_UPLOADS):
+            return ""
         if job.claim or job.actual is not Actual.RUNNING or not self._state.peers[job.peer].ephemeral:
             return ""
         return f"; {job.peer} is ephemeral, so the program may have ended while the node is still uploading its outputs"

@@ -7,10 +7,11 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION, INPUT_WAITS
+from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION, INPUT_WAITS, OUTPUT_UPLOADS
 from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
 
 MAX_JOBS_PER_REPORT = 256
+MAX_OUTPUTS = 1024
 
 
 class ReportJob(BaseCommand, frozen=True, tag="job.report"):
@@ -44,6 +45,42 @@ class ReportInputTransfer(BaseCommand, frozen=True, tag="job.input_transfer"):
     done_bytes: Natural
 
 
+class StartOutputUpload(BaseCommand, frozen=True, tag="job.output_upload.start"):
+    """Report that a job's program has ended, and that one of its outputs is being copied to `target`."""
+
+    required_level = OUTPUT_UPLOADS
+    required_scope = Scope.NODE
+    feature = None
+
+    job: Ref
+    fence: Natural
+    digest: Digest
+    size_bytes: Natural
+    #: The node or object store that receives the file, or empty if none is available.
+    target: Annotated[str, Meta(max_length=256)]
+    #: Whether the target must fetch the file, because the job's node may be unable to connect to the target.
+    must_fetch: bool = False
+
+
+class ReportOutputUpload(BaseCommand, frozen=True, tag="job.output_upload.report"):
+    """Report the progress or the end of a job's current upload. A report about another upload has no effect."""
+
+    required_level = OUTPUT_UPLOADS
+    required_scope = Scope.NODE
+    feature = None
+
+    #: The reporting node, which must run the job or be the target.
+    by: Ref
+    job: Ref
+    digest: Digest
+    target: Short
+    done_bytes: Natural = 0
+    #: Whether the target has verified and stored the file.
+    is_stored: bool = False
+    #: Why the attempt has failed.
+    error: Annotated[str, Meta(max_length=256)] = ""
+
+
 class RenewJobs(BaseCommand, frozen=True, tag="job.renew"):
     """Renew the job leases of an external worker, which sends no heartbeats. The result lists the stale fences."""
 
@@ -67,7 +104,7 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     counts: Counts = {}
     #: Other results, such as the loss, as strings.
     metrics: Params = {}
-    outputs: Annotated[tuple[Output, ...], Meta(max_length=1024)] = ()
+    outputs: Annotated[tuple[Output, ...], Meta(max_length=MAX_OUTPUTS)] = ()
     #: For an evaluation job, the results of its games.
     match: MatchResult | None = None
     #: Whether the job was stopped early and saved a valid partial result.

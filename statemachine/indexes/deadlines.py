@@ -69,7 +69,8 @@ def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 
     due = renewed_at_ms + job.lease_ms
     if job.actual is _RUNNING:
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
-        return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
+        ends_at_ms = max(job.started_at_ms + job.timeout_ms, job.output_upload.at_ms if job.output_upload else 0)
+        return min(due, ends_at_ms + job.lease_ms)
     # A job with a start lease is due after `start_within_ms`. Any other job may be running under its full lease.
     window_ms = max(timing.start_within_ms, job.lease_ms)
     if level >= STOP_BEFORE_REQUEUE and job.desired is Desired.STOP:

@@ -48,6 +48,8 @@ def explain_if_hung(state: State, job: Job) -> str:
     """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     if job.rank:
         return ""  # Only rank 0 of a gang reports progress.
+    if job.output_upload:
+        return ""  # The program has ended, and the node limits its wait for the upload.
     if state.work[job.work].command:
         return ""  # Earlier commands say nothing about how long this one should take.
     peer = None if job.claim else state.peers.get(job.peer)

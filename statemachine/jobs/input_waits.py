@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from statemachine.artifacts.result_copies import get_store_node
 from statemachine.commands.jobs import ReportInputTransfer
 from statemachine.feature_levels import INPUT_WAITS, OLDER_CHECKPOINT_WAITS
 from statemachine.schema.artifacts import Artifact
@@ -34,8 +35,7 @@ def iter_missing_files(state: State, job: Job) -> Iterator[Artifact]:
     if checkpoint := checkpoints.latest_checkpoint(state, item):
         digests.append(checkpoint.digest)
     digests.append(job.version or "")
-    ssh_host = state.host(job.peer)
-    store_node = ssh_host.gateway if ssh_host is not None else job.peer
+    store_node = get_store_node(state, job)
     for row in filter(None, map(state.artifacts.get, digests)):
         if row.holders and store_node not in row.holders:
             yield row

@@ -13,6 +13,7 @@ from __future__ import annotations
 from statemachine import stored_texts
 from statemachine.accounting import game_statistics, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
+from statemachine.artifacts import result_copies
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, RestartJob, StopJob
 from statemachine.errors import Code, Refused
@@ -73,7 +74,7 @@ def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     if new_state is _STARTING:
         txn.jobs.change(job.job, actual=new_state)
     else:
-        _mark_running(txn, job)
+        mark_running(txn, job)
     return job.desired
 
 
@@ -84,7 +85,7 @@ def record_gang_member_at_start_barrier(txn: Txn, cmd: ReportMemberReady) -> str
     return txn.jobs.require(cmd.job).desired
 
 
-def _mark_running(txn: Txn, row: Job) -> Job:
+def mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     if row.gang:
         gangs.require_all_members_ready(row)
@@ -137,7 +138,7 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
             stale_jobs.append(renewal.job)
             continue
         if job.claim and job.actual is not _RUNNING:
-            job = _mark_running(txn, job)
+            job = mark_running(txn, job)
         txn.jobs.change(job.job, renewed_at_ms=txn.now_ms)
         update_job_progress(txn, renewal, job.peer)
         if job.desired is _STOP:
@@ -160,7 +161,7 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     if job.desired is _STOP or cmd.count <= job.times_restarted:
         return job.desired
     if job.actual is not _RUNNING:
-        _mark_running(txn, job)
+        mark_running(txn, job)
     now = txn.now_ms
     restarts = Restarts(cmd.count, now, cmd.error_class, cmd.error)
     # The restarted program counts from zero, so reset the progress counters and the hang timer.
@@ -230,6 +231,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
+    if job.output_upload:
+        result_copies.register_uploaded_copies(txn, finished_job, job.output_upload)
     if cmd.outputs:
         training_line.record_training_result(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import speeds
@@ -93,13 +94,17 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
         unit, size = GAMES, sum(file.counts.get(GAMES, 0) for file in files if file.kind == GAMES)
     jobs = [state.jobs[item.job] for item in items if item.job in state.jobs]
     sample = _measure_jobs(jobs, size)
+    # The upload of a model takes equally long however many games the model has learned from.
+    upload_ms = sum(job.finished_at_ms - job.output_upload.started_at_ms for job in jobs if job.output_upload)
+    sample = replace(sample, prepare_ms=sample.prepare_ms + upload_ms, run_ms=sample.run_ms - upload_ms)
     job = state.jobs[training.job]
     # A stopped job has done an unknown part of its work.
     timing = row.training if job.actual is Actual.STOPPED else _update_timing(txn, row.training, job, sample, unit)
-    start_ms = min(_estimate_start_ms(row, timing), MAX_TRAINING_START_MS * len(items))
+    start_ms = min(_estimate_start_ms(row, timing), MAX_TRAINING_START_MS * len(items) + upload_ms)
     return replace(
         row,
         training=timing,
+        training_upload_ms=upload_ms or UNSET,
         selfplay_time=_age_account(row.selfplay_time),
         training_time=_charge_job(txn, _age_account(row.training_time), job, sample, start_ms, 1),
         required_match_time=_age_account(row.required_match_time),

@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     CODE_VERSIONS,
     GANGS,
     INPUT_WAITS,
+    OUTPUT_UPLOADS,
     SPEED_MEASUREMENT,
     START_LEASES,
 )
@@ -102,6 +103,27 @@ class InputTransfer(Struct, frozen=True, gc=False):
     at_ms: int
 
 
+class OutputUpload(Struct, frozen=True, gc=False):
+    """The upload that a job waits for between the end of its program and its completion."""
+
+    #: When the first upload of the job started.
+    started_at_ms: int
+    #: When the current upload was last reported.
+    at_ms: int
+    digest: str
+    size_bytes: int
+    #: The node or object store that receives the file, or empty if none is available.
+    target: str
+    #: Whether the target has been asked to fetch the file, and has not finished yet.
+    must_fetch: bool = False
+    #: The number of bytes that have been transferred.
+    done_bytes: int = 0
+    #: Why the last attempt has failed.
+    error: str = ""
+    #: The targets of the finished uploads, by digest. They become holders when the job completes.
+    copies: dict[str, str] = {}
+
+
 class Job(Struct, frozen=True, gc=False):
     """One execution of a work item on one node, protected by a fencing token."""
 
@@ -171,6 +193,8 @@ class Job(Struct, frozen=True, gc=False):
     resumed: Annotated[Resumption | UnsetType, SinceLevel(CHECKPOINT_FALLBACK)] = UNSET
     #: The last transfer that the job waited for. Unset if its files arrived within seconds.
     input_transfer: Annotated[InputTransfer | UnsetType, SinceLevel(INPUT_WAITS)] = UNSET
+    #: The last upload of an output. Unset if the job has waited for no upload, or only briefly for that of its games.
+    output_upload: Annotated[OutputUpload | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.versioned_structs import SinceLevel
 
 
 class JobSample(Struct, frozen=True, gc=False):
@@ -10,9 +15,9 @@ class JobSample(Struct, frozen=True, gc=False):
 
     #: Number of games or optimizer steps.
     size: int
-    #: The time from the assignment to the start of the program.
+    #: The time from the assignment to the start of the program, and the time for uploading a model.
     prepare_ms: int
-    #: The time from the start of the program to the job's result.
+    #: The rest of the time until the job's result.
     run_ms: int
 
 
@@ -65,6 +70,8 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     #: The other gating tests, and regression checks.
     routine_match_time: TimeAccount = TimeAccount()
     rating_time: TimeAccount = TimeAccount()
+    #: How long the last generation waited for the second copy of its model and its training state.
+    training_upload_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
 
     @property
     def accounts(self) -> tuple[TimeAccount, ...]:

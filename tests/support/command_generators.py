@@ -53,8 +53,10 @@ from statemachine.commands.jobs import (
     ReportCheckpointProblem,
     ReportInputTransfer,
     ReportJob,
+    ReportOutputUpload,
     RestartJob,
     SaveCheckpoint,
+    StartOutputUpload,
     StopJob,
 )
 from statemachine.commands.matches import RecordMatch, VoidMatch, VoidNodeMatches
@@ -140,6 +142,7 @@ from statemachine.feature_levels import (
     NODE_REVIEWS,
     OPTION_SEARCHES,
     ORIGINS,
+    OUTPUT_UPLOADS,
     SEARCH_OPTIMA,
     SPEED_MEASUREMENT,
     TEST_CONDITIONS,
@@ -366,6 +369,14 @@ def _input_transfers(state: State, rng: random.Random) -> Iterator[Command]:
         return
     node, digest = state.jobs[job[0]].peer, rng.choice(sorted(state.artifacts))
     yield ReportInputTransfer(node, (job[0],), digest, rng.choice(PEERS), node, rng.randrange(90))
+
+
+def _output_uploads(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(OUTPUT_UPLOADS) or (job := _some_job(state, rng)) is None:
+        return
+    digest, target = digest_of(job[0]), rng.choice(PEERS)
+    yield StartOutputUpload(*job, digest, 90, target, must_fetch=rng.random() < 0.5)
+    yield ReportOutputUpload(rng.choice(PEERS), job[0], digest, target, rng.randrange(90), is_stored=rng.random() < 0.5)
 
 
 def _resumptions(state: State, rng: random.Random) -> Iterator[Command]:
@@ -737,6 +748,7 @@ LEVEL_4_MAKERS = (
     _independent_stages,
     _node_problems,
     _input_transfers,
+    _output_uploads,
     _orphans,
     _ratings,
     _resumptions,

@@ -86,6 +86,7 @@ class StorageSite:
         """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
         facts = PeerFacts(
+            cpu_slots=1,
             labels=(*labels, *([object_store.name] if object_store else [])),
             store_bytes=quota_bytes,
             feature_level=SUPPORTED_FEATURE_LEVEL,
@@ -130,7 +131,7 @@ class StorageNode:
             rng=random.Random(f"transfers of {name}"),
         )
         self.replica_client = ReplicaClient(site.cluster)
-        store = NodeStore(name, self.blobs, self.transfers, site.pool, options)
+        store = self.store = NodeStore(name, self.blobs, self.transfers, site.pool, options)
         self.storage = StorageService(store, self.replica_client, HostClock(), random.Random(f"storage of {name}"))
         replica = MemoryReplica(name)
         replica.machine = site.cluster.machine

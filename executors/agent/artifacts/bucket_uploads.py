@@ -9,8 +9,10 @@ from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.scrubbing import ChecksumScrubber
 from executors.agent.replica_client import ReplicaClient
+from executors.storage.active_uploads import ActiveUpload
 from executors.storage.errors import BlobError
 from executors.storage.fetch import ObjectStore
+from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands.artifacts import AddHolder
 
@@ -46,33 +48,46 @@ class ObjectStoreUploader:
 
     async def verify_and_upload(self, copy: PlannedCopy) -> bool:
         """Verify a local file and upload it. Return whether the upload succeeded."""
-        object_store, backoff = self._object_store, self._transfers.backoff
-        failures = self._transfers.upload_failures
-        path = self._store.blobs.path_for_digest(copy.digest)
+        name = self._object_store.name
         with (
             self._store.blobs.pin_files([copy.digest]),
-            self._transfers.active_uploads.track_upload(copy.digest, object_store.name) as upload,
+            self._transfers.active_uploads.track_upload(copy.digest, name) as upload,
         ):
             try:
+                path = self._store.blobs.path_for_digest(copy.digest)
                 if await self._scrubber.compute_file_digest(path) != copy.digest:
                     await self._scrubber.replace_bad_copy(copy.digest)
                     return False
-                await self._transfers.limiter.wait_for_bandwidth(copy.size_bytes)
-                # Write the metadata first, so that the bucket never contains a file of unknown origin.
-                for record in (await self._cluster.read_metadata([copy.digest])).values():
-                    await object_store.put_metadata(record)
-                await object_store.put(copy.digest, path, upload.record_position)
+                record = (await self._cluster.read_metadata([copy.digest])).get(copy.digest)
+                if record is None:
+                    return False  # The cluster has deleted the file.
+                await upload_to_bucket(self._store, record, upload)
             except FileNotFoundError:
                 return False  # The file was evicted in the meantime.
             except BlobError as error:
-                backoff.record_failure(object_store.name)
-                # A bucket or its proxy may refuse only large files, so a smaller upload does not prove a recovery.
-                failures.record_failure(object_store.name, str(error), self._transfers.clock_s(), copy.size_bytes)
                 self._fail(str(error))
-                log.warning("event=store_waits digest=%s store=%s error=%s", copy.digest, object_store.name, error)
                 return False
-        backoff.record_success(object_store.name)
-        failures.record_success(object_store.name, copy.size_bytes)
-        await self._replica.propose([AddHolder(copy.digest, object_store.name)])
+        await self._replica.propose([AddHolder(copy.digest, name)])
         self.stored += 1
         return True
+
+
+async def upload_to_bucket(store: NodeStore, record: ArtifactMetadata, upload: ActiveUpload) -> None:
+    """Upload a pinned and verified file to this node's object store. Raises BlobError and OSError."""
+    transfers, object_store = store.transfers, store.transfers.object_store
+    assert object_store is not None
+    assert record.artifact is not None
+    digest, size_bytes = record.artifact.digest, record.artifact.size_bytes
+    try:
+        await transfers.limiter.wait_for_bandwidth(size_bytes)
+        # Write the metadata first, so that the bucket never contains a file of unknown origin.
+        await object_store.put_metadata(record)
+        await object_store.put(digest, store.blobs.path_for_digest(digest), upload.record_position)
+    except BlobError as error:
+        transfers.backoff.record_failure(object_store.name)
+        # A bucket or its proxy may refuse only large files, so a smaller upload does not prove a recovery.
+        transfers.upload_failures.record_failure(object_store.name, str(error), transfers.clock_s(), size_bytes)
+        log.warning("event=store_waits digest=%s store=%s error=%s", digest, object_store.name, error)
+        raise
+    transfers.backoff.record_success(object_store.name)
+    transfers.upload_failures.record_success(object_store.name, size_bytes)

@@ -20,7 +20,10 @@ from executors.storage.metadata import ArtifactMetadata
 from statemachine.commands.artifacts import AddHolder
 from statemachine.errors import Code, Rejected
 from statemachine.replica import Stale
+from statemachine.schema.artifacts import TRAINING_STATE, Artifact
+from statemachine.schema.jobs import Job
 from statemachine.state import State
+from statemachine.types import Output
 
 T = TypeVar("T")
 
@@ -45,6 +48,15 @@ def build_artifact_metadata_by_digest(
             state_bytes=training_state.size_bytes if training_state is not None else UNSET,
         )
     return records
+
+
+def build_metadata_of_output(cluster_id: str, job: Job, output: Output, state: State) -> ArtifactMetadata:
+    """Return the metadata of an output whose job has not completed. The bucket's audit later completes the record."""
+    if output.digest in state.artifacts:
+        return build_artifact_metadata_by_digest(cluster_id, [output.digest], state)[output.digest]
+    # The job may never complete, so a restored cluster must not take the file for a model or a state yet.
+    artifact = Artifact(output.digest, output.size_bytes, "file", job.config, 0, state.now_ms, name=output.path)
+    return ArtifactMetadata(cluster_id, artifact)
 
 
 class ClusterArtifactQueries:
@@ -105,7 +117,14 @@ class ClusterArtifactQueries:
         return records
 
     async def list_model_digests_stored_by(self, holder: str) -> list[str]:
-        """Return the digests of the models that a node or bucket stores."""
-        return await self.read(
-            lambda state: [d for d in state.models if (row := state.artifacts.get(d)) and holder in row.holders]
-        )
+        """Return the digests of the models and training states that a node or bucket stores."""
+        return await self.read(partial(_list_models_and_states, holder))
+
+
+def _list_models_and_states(holder: str, state: State) -> list[str]:
+    digests: list[str] = []
+    for (kind, _), entries in state.index.artifacts.items():
+        if kind == TRAINING_STATE:
+            digests += [digest for _, digest in entries]
+    held = state.index.digests_by_holder.get(holder, ())
+    return [digest for digest in (*digests, *state.models) if digest in held]

@@ -5,6 +5,7 @@ staged       report uploaded job outputs as soon as the cluster lists them
 inventory    reconcile the store directory with the cluster state, enforce the quota and free disk space
 replicator   create the copies that the replication plan assigns to this node
 awaited      give priority to the files that jobs wait for, and report their progress
+outputs      fetch and keep the second copies that the jobs of other nodes wait for
 prefetcher   fetch new games if this node will probably train on them
 spare_games  fetch second copies of games while this storage node has room
 store_sync   upload files to the object store, if this node can access one
@@ -30,6 +31,7 @@ from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.orphans import NodeOrphanTracker
+from executors.agent.artifacts.output_fetches import OutputFetcher
 from executors.agent.artifacts.prefetch import GamePrefetcher
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.artifacts.scrubbing import ChecksumScrubber
@@ -98,10 +100,12 @@ class StorageService:
         self.orphans = NodeOrphanTracker(store.peer, replica, cluster, self.inventory, self.audit)
         #: Champion model of each config, as of the last check.
         self._champions: dict[str, str] = {}
+        self._newest_model = ""
         self.replicator = ArtifactReplicator(
             store, replica, clock, self.inventory, self.store_sync, self._record_storage_error
         )
         self.awaited_files = AwaitedFileTracker(store, replica, self.replicator)
+        self.output_fetcher = OutputFetcher(store, replica, self.inventory)
         self.prefetcher = GamePrefetcher(store, replica, clock)
         self.spare_games = SpareGameFetcher(store, replica, self.inventory)
         self._check_requested = asyncio.Event()
@@ -228,8 +232,10 @@ class StorageService:
             asyncio.TaskGroup() as group,
         ):
             cleanup.push_async_callback(self.replicator.queue.cancel_copies)
+            cleanup.push_async_callback(self.output_fetcher.close)
             group.create_task(self._repeat_step_forever("report", self._report_transfer_results))
             group.create_task(self._repeat_step_forever("report_staged", self._register_pending_local_copies))
+            group.create_task(self._repeat_step_forever("outputs", self._check_outputs_of_other_nodes))
             group.create_task(self._repeat_step_forever("check", self._run_storage_check))
             group.create_task(self._repeat_step_forever("awaited", self._check_awaited_files))
             group.create_task(self._repeat_step_forever("prefetch", self._prefetch_games))
@@ -249,6 +255,10 @@ class StorageService:
     async def _check_awaited_files(self) -> None:
         await asyncio.sleep(self._store.options.storage_every_s / CHECKS_PER_REPORT)
         await self.awaited_files.check_awaited_files()
+
+    async def _check_outputs_of_other_nodes(self) -> None:
+        await self.output_fetcher.check_outputs_of_other_nodes()
+        await asyncio.sleep(self._store.options.storage_every_s / CHECKS_PER_REPORT)
 
     async def _prefetch_games(self) -> None:
         if self.inventory.listed_at_ms:
@@ -368,7 +378,9 @@ class StorageService:
         models: list[str] = []
         if champions != self._champions:
             models = await self._cluster.list_model_digests_stored_by(self._store.peer)
-            if self.audit is not None:
-                self.audit.is_requested = True
+        newest_model = await self._cluster.read(lambda state: next(reversed(state.models), ""))
+        # A job uploads its model to the bucket before the model's metadata exists.
+        if self.audit is not None and (champions, newest_model) != (self._champions, self._newest_model):
+            self.audit.is_requested = True
         await self.inventory.write_metadata(models)
-        self._champions = champions
+        self._champions, self._newest_model = champions, newest_model

@@ -58,7 +58,7 @@ from executors.agent.runner.steps.results import (
     publish_job_result,
     reject_duplicate_games,
     set_job_outcome,
-    upload_outputs_if_node_is_ephemeral,
+    upload_outputs_before_reporting,
 )
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease, extend_lease_during_downloads
@@ -123,7 +123,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     save_checkpoint_after_failure,
     reject_duplicate_games,
     publish_job_result,
-    upload_outputs_if_node_is_ephemeral,
+    upload_outputs_before_reporting,
     delay_report_of_peer_error,
 )
 

@@ -195,7 +195,8 @@ def _count_games_to_hide_starts(state: State, key: str, trainer: Trainer | None)
     if trainer is None or not generations:
         return 0
     needs = state.resource_needs(state.stored_configs[key].training.stage)
-    training_ms = min(trainer.start_ms, MAX_TRAINING_START_MS) * max(needs.gpus, 1) * needs.nodes
+    max_start_ms = MAX_TRAINING_START_MS + (timings.training_upload_ms or 0)
+    training_ms = min(trainer.start_ms, max_start_ms) * max(needs.gpus, 1) * needs.nodes
     start_ms = training_ms + timings.required_match_time.start_ms / generations
     return start_ms / GENERATION_START_SHARE * _estimate_games_per_machine_ms(state, key)
 

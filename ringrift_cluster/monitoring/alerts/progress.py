@@ -110,7 +110,9 @@ def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
     if not job.started_at_ms and job.input_transfer:
         return job.input_transfer.at_ms, "its input is not arriving"
     progress_ms, reason = job.granted_at_ms, "has not started"
-    if job.started_at_ms:
+    if job.output_upload:
+        progress_ms, reason = job.progress_at_ms, "the upload of its output is not advancing"
+    elif job.started_at_ms:
         progress_ms = job.progress_at_ms if _is_unusually_silent(state, job) else state.now_ms
         reason = "has been silent for unusually long"
     if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, progress_ms):

@@ -12,9 +12,8 @@ from typing import Any
 
 import pytest
 
-from executors.agent.artifacts import durable_copies
+from executors.agent.artifacts import output_uploads
 from executors.agent.departure import HANDOVER_COMPLETE, HANDOVER_INCOMPLETE, UPLOADS_BY
-from executors.storage.upload import UploadFailed
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, ReadResult
@@ -40,7 +39,7 @@ async def ephemeral_node(folder: Path) -> AsyncIterator[AgentNode]:
 def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(durable_copies, "MAX_STAGING_WAIT_S", 0.01)
+    monkeypatch.setattr(output_uploads, "EPHEMERAL_WAIT_S", 0.0)
 
     async def test() -> None:
         async with ephemeral_node(tmp_path) as node:
@@ -55,20 +54,6 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
             assert not node.cluster.state.artifacts
 
     run_async_test(test)
-
-
-def test_a_retry_checks_the_outputs_that_were_already_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    uploads: list[str] = []
-
-    async def upload(store: object, replica: object, digest: str, *, staged: bool) -> None:
-        uploads.append(digest)
-        if len(uploads) == 2:
-            raise UploadFailed("the disk is full")
-
-    unused: Any = None
-    monkeypatch.setattr(durable_copies, "upload_to_durable_node", upload)
-    asyncio.run(durable_copies.upload_outputs_before_reporting(unused, unused, ["model", "state"]))
-    assert uploads == ["model", "state", "model", "state"]
 
 
 @pytest.mark.parametrize("has_last_copy", [False, True])

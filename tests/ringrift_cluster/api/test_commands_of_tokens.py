@@ -33,8 +33,10 @@ from statemachine.commands.jobs import (
     ReportCheckpointProblem,
     ReportInputTransfer,
     ReportJob,
+    ReportOutputUpload,
     RestartJob,
     SaveCheckpoint,
+    StartOutputUpload,
 )
 from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import (
@@ -98,6 +100,8 @@ OTHERS: list[Command] = [
     ReportResume("sp-0.1", 1, "", CheckpointContents()),
     ReportMemberReady("sp-0.1", 1),
     ReportInputTransfer("gpu-2", ("sp-0.1",), "ab" * 32, "gpu-2", "gpu-3", 5),
+    StartOutputUpload("sp-0.1", 1, "ab" * 32, 5, "gpu-1"),
+    ReportOutputUpload("gpu-2", "sp-0.1", "ab" * 32, "gpu-1"),
     RestartJob("sp-0.1", 1, 1, "cuda", "CUDA error"),
     RenewJobs((JobProgress("sp-0.1", 1),)),
     IdempotentCommand("r-1", 10**9, ClaimWork("c-9", "gpu-2")),

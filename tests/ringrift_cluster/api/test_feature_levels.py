@@ -13,7 +13,12 @@ from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ConcludeGauntlet2, ResumeGauntlet
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
-from statemachine.commands.jobs import ReportCheckpointProblem, ReportInputTransfer
+from statemachine.commands.jobs import (
+    ReportCheckpointProblem,
+    ReportInputTransfer,
+    ReportOutputUpload,
+    StartOutputUpload,
+)
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel, SkipCandidate
 from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
@@ -107,6 +112,7 @@ def test_every_gated_command_has_a_description() -> None:
         SkipCandidate,
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
+    of_agents |= {ReportOutputUpload, StartOutputUpload}
     of_agents |= {ReportInputTransfer, ReportNodeProblems, ReportResume, SaveCheckpoint2}
     gated = {kind for kind in COMMAND_TYPES if kind.required_level > BASE_LEVEL}
     described = {kind for kind in COMMAND_TYPES if kind.feature}

@@ -8,6 +8,7 @@ from msgspec.structs import asdict
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
+from statemachine.feature_levels import OUTPUT_UPLOADS
 from statemachine.schema.peers import STOPPING
 from statemachine.settings import Timing
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node
@@ -62,8 +63,9 @@ def test_only_a_report_of_stopping_points_to_the_check_for_clones(report: str) -
 
 
 def test_only_a_started_job_on_an_ephemeral_node_may_be_uploading() -> None:
-    permanent = given(join_node("a"), add_work("w"), assign_work("w", "a"))
-    ephemeral = given(JoinEphemeralPeer(**asdict(join_node("a"))), add_work("w"), assign_work("w", "a"))
+    level = OUTPUT_UPLOADS - 1
+    permanent = given(join_node("a"), add_work("w"), assign_work("w", "a"), level=level)
+    ephemeral = given(JoinEphemeralPeer(**asdict(join_node("a"))), add_work("w"), assign_work("w", "a"), level=level)
     assert explanation(ephemeral) == explanation(permanent)
     for cluster in (permanent, ephemeral):
         cluster.apply_steps(start_job("w"))

@@ -13,10 +13,11 @@ from statemachine.accounting import speeds
 from statemachine.accounting.job_sizes import PROBE_INTERVAL
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import ResizeConfig
-from statemachine.commands.jobs import RestartJob
+from statemachine.commands.jobs import RestartJob, StartOutputUpload
 from statemachine.commands.origins import Purpose
 from statemachine.errors import Code
 from statemachine.feature_levels import INDEPENDENT_STAGES
+from statemachine.jobs.timings import MAX_TRAINING_START_MS
 from statemachine.schema.timings import JobSample
 from statemachine.settings import codec
 from statemachine.settings.automatic_sizes import apply_sizes, fix_sizes
@@ -112,6 +113,20 @@ def test_any_sizes_give_settings_with_which_training_starts(seed: int) -> None:
     effective = apply_sizes(config, sizes)
     assert config.training.games_between <= effective.training.games_between <= effective.selfplay.ahead_games
     assert effective.training.steps_per_thousand_games > 0
+
+
+def test_the_upload_of_a_model_is_fixed_overhead_however_long_it_takes() -> None:
+    cluster = MeasuredCluster(build_config())
+    upload_ms, model = 2 * MAX_TRAINING_START_MS, model_file("g1")
+    item = add_work("train", "training", inputs=(Input("init", digest_of("g0")),))
+    work = cluster.queue_for_pipeline(item, Purpose.TRAINING)
+    cluster.apply_steps(assign_work(work, "a"), start_job(work))
+    job = cluster.advance_time(10_000, beating=("a",)).job(work)
+    cluster.apply_steps(StartOutputUpload(job.job, job.fence, model.digest, model.size_bytes, "b"))
+    cluster.advance_time(upload_ms, beating=("a",)).apply_steps(complete_job(work, outputs=(model,)))
+    timings = cluster.state.timings[CONFIG]
+    assert timings.training.recent == (JobSample(1, upload_ms, 10_000),)
+    assert timings.training_time.start_ms == timings.training_upload_ms == upload_ms
 
 
 def test_a_config_in_lockstep_has_no_automatic_sizes() -> None:

@@ -12,7 +12,7 @@ from typing import IO, cast
 
 from msgspec import structs
 
-from executors.agent.artifacts.durable_copies import upload_outputs_before_reporting
+from executors.agent.artifacts.output_uploads import OutputUploader
 from executors.agent.runner.steps.gang import copy_template_without_outputs
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
@@ -125,21 +125,24 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
             outcome.report = report
 
 
-async def upload_outputs_if_node_is_ephemeral(runner: JobContext, outcome: JobOutcome) -> None:
-    """On an ephemeral node, upload the outputs to another node before the result is reported.
+async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcome) -> None:
+    """Copy the outputs that must not be lost with this node to another machine or to the bucket.
 
-    If no node accepts them, the job fails, because its result could be counted and then lost with this node's disk.
+    If no target accepts them, a permanent node completes the job anyway. An ephemeral node fails the job, because its
+    result could be counted and then lost with this node's disk.
     """
-    resources = runner.resources
-    if resources.options.ephemeral and isinstance(outcome.report, CompleteJob):
-        digests = [output.digest for output in outcome.report.outputs]
-        with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
-            try:
-                await runner.stop_requests.await_interruptible_step(
-                    upload_outputs_before_reporting(resources.store, resources.replica, digests)
-                )
-            except UploadFailed as error:
-                log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
+    if not isinstance(outcome.report, CompleteJob) or not outcome.report.outputs:
+        return
+    resources, outputs = runner.resources, outcome.report.outputs
+    uploader = OutputUploader(resources.store, resources.replica, resources.clock, runner.assignment)
+    digests = [output.digest for output in outputs]
+    with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
+        try:
+            if not runner.stop_requests.disowned:
+                await runner.stop_requests.await_interruptible_step(uploader.upload_outputs(outputs))
+        except UploadFailed as error:
+            log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
+            if resources.options.ephemeral:
                 outcome.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
 
 

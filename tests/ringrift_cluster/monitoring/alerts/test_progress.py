@@ -19,7 +19,7 @@ from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
 from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
-from statemachine.commands.jobs import ReportJob, StopJob
+from statemachine.commands.jobs import ReportJob, ReportOutputUpload, StartOutputUpload, StopJob
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
@@ -129,6 +129,17 @@ def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
     assert run_for(fleet, 9, lambda job: report_steps(fleet, job, fleet.state.now_ms, 10**9)) == {""}
     assert run_for(fleet, 14) == {""}, "no earlier job shows how long this program may be silent"
     assert run_for(fleet, 2) == {"", "work"}
+
+
+def test_the_upload_of_a_model_is_progress_while_it_advances(fleet: Fleet) -> None:
+    job, digest = start_training(fleet), "ab" * 32
+    fleet.apply(StartOutputUpload(job.job, job.fence, digest, 10**12, "voter"))
+
+    def report_position(_: object) -> None:
+        fleet.apply(ReportOutputUpload(job.peer, job.job, digest, "voter", done_bytes=fleet.state.now_ms))
+
+    assert run_for(fleet, 9, report_position) == {""}
+    assert run_for(fleet, 7) == {"", "work"}
 
 
 def test_a_job_is_stuck_sooner_if_earlier_jobs_show_its_pace(fleet: Fleet) -> None:

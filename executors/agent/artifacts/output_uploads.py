@@ -1,0 +1,216 @@
+"""Gives a job's outputs a second copy before the job is reported, so that its result survives the loss of this disk."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from executors.agent.artifacts.bucket_uploads import upload_to_bucket
+from executors.agent.artifacts.cluster_files import build_metadata_of_output
+from executors.agent.artifacts.durable_copies import push_file_to_node
+from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.concurrency import run_in_background, wait_for_task
+from executors.agent.replica_client import ReplicaClient
+from executors.backoff import Backoff
+from executors.machine.host import Clock
+from executors.storage.errors import BlobError
+from executors.storage.upload import UploadFailed
+from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
+from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
+from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
+from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.queries import Assignment
+from statemachine.replica import ReplicaError
+from statemachine.schema.artifacts import STORE
+from statemachine.schema.jobs import OutputUpload
+from statemachine.schema.work import LIVE_WORK
+from statemachine.state import State
+from statemachine.types import Output
+
+log = logging.getLogger(__name__)
+
+#: The uploads are given up when none has advanced for this long. A permanent node then completes the job with one
+#: copy, so it waits only about as long as another node needs to restart. An ephemeral node must fail the job.
+PERMANENT_WAIT_S, EPHEMERAL_WAIT_S = 30.0, 600.0
+#: A node that has been asked to fetch a file is given up when it has reported nothing for this long.
+FETCH_SILENCE_S = 15.0
+FETCH_POLL_S = 0.05
+#: The time limit is checked after this many failed targets, since each can take a timeout.
+MAX_TARGETS_PER_ROUND = 3
+RETRY_BACKOFF = Backoff(0.2, 5.0)
+MAX_ERROR_CHARS = 256
+
+
+def format_error_for_report(error: Exception) -> str:
+    text = str(error) or type(error).__name__
+    return text.encode(errors="replace").decode()[:MAX_ERROR_CHARS]
+
+
+class OutputUploader:
+    """Uploads the outputs of one job: all of them on an ephemeral node, and otherwise the irreplaceable outputs."""
+
+    def __init__(self, store: NodeStore, replica: ReplicaClient, clock: Clock, assignment: Assignment) -> None:
+        self._store = store
+        self._replica = replica
+        self._clock = clock
+        self._job = assignment.job
+        self._work = assignment.work
+        self._irreplaceable: list[Output] = []
+        #: Whether the cluster follows the uploads. Quick uploads of games are not worth their entries in the Raft log.
+        self._is_reporting = False
+        self._failure_counts: Counter[str] = Counter()
+        #: The furthest position by (digest, target), so that an upload that keeps starting over does not advance.
+        self._furthest_bytes: dict[tuple[str, str], int] = {}
+        self._advanced_at_s = clock.boot_s()
+
+    async def upload_outputs(self, outputs: Sequence[Output]) -> None:
+        """Return when the outputs have their copies, or need none. Raises UploadFailed after the time limit."""
+        is_ephemeral = self._store.options.ephemeral
+        max_wait_s = EPHEMERAL_WAIT_S if is_ephemeral else PERMANENT_WAIT_S
+        for pause_s in RETRY_BACKOFF.retry_delays():
+            try:
+                await self._upload_each_output(outputs)
+                return
+            except ReplicaError as error:
+                # The job cannot complete without the cluster either, and its targets may return with the cluster.
+                self._advanced_at_s = self._clock.boot_s()
+                log.info("event=report_waits job=%s retry_s=%.1f error=%s", self._job.job, pause_s, error)
+            except (BlobError, OSError) as error:
+                if self._clock.boot_s() - self._advanced_at_s >= max_wait_s:
+                    raise UploadFailed(str(error)) from error
+            self._start_reporting()
+            await asyncio.sleep(pause_s)
+
+    def _start_reporting(self) -> None:
+        self._is_reporting = self._replica.feature_level >= OUTPUT_UPLOADS
+
+    async def _upload_each_output(self, outputs: Sequence[Output]) -> None:
+        select = partial(select_irreplaceable_outputs, work=self._work, job=self._job, outputs=outputs)
+        self._irreplaceable = await self._replica.read(select)
+        self._is_reporting |= bool(self._irreplaceable)
+        is_ephemeral = self._store.options.ephemeral
+        for output in outputs if is_ephemeral else self._irreplaceable:
+            if not await self._replica.read(partial(self._needs_copy, output)):
+                continue
+            targets = await self._replica.read(partial(self._list_targets, output))
+            if targets:
+                await self._upload_to_first_working_target(output, targets)
+            elif is_ephemeral:
+                await self._report_start(output, UploadTarget(""))
+                raise UploadFailed("no storage node or voter is alive")
+
+    def _needs_copy(self, output: Output, state: State) -> bool:
+        """Return whether to upload a file. Only a reported copy is sure to remain until the cluster lists the file."""
+        upload = self._get_reported_upload(state)
+        return not self._is_cancelled(state) and not (upload and output.digest in upload.copies)
+
+    def _is_cancelled(self, state: State) -> bool:
+        work = state.work.get(self._job.work)
+        return work is not None and work.job == self._job.job and work.status not in LIVE_WORK
+
+    def _get_reported_upload(self, state: State) -> OutputUpload | None:
+        job = state.jobs.get(self._job.job)
+        return (job.output_upload or None) if job is not None else None
+
+    def _list_targets(self, output: Output, state: State) -> list[UploadTarget]:
+        if output in self._irreplaceable:
+            return list(filter(self._has_route_to, list_upload_targets(state, self._job, output)))
+        nodes = list_permanent_nodes_to_upload_to(state, output.digest)
+        return [UploadTarget(peer.peer, peer.address) for peer in nodes]
+
+    def _has_route_to(self, target: UploadTarget) -> bool:
+        transfers = self._store.transfers
+        if target.name.startswith(STORE):
+            return transfers.object_store is not None and transfers.object_store.name == target.name
+        return target.must_fetch or transfers.is_address_usable(target.address)
+
+    async def _upload_to_first_working_target(self, output: Output, targets: list[UploadTarget]) -> None:
+        backoff = self._store.transfers.backoff
+        targets.sort(key=lambda target: not target.must_fetch and backoff.remaining_backoff_s(target.name) > 0)
+        targets.sort(key=lambda target: self._failure_counts[target.name])
+        errors = []
+        for target in targets[:MAX_TARGETS_PER_ROUND]:
+            try:
+                await self._upload_and_report(output, target)
+                return
+            except BlobError as error:
+                self._failure_counts[target.name] += 1
+                errors.append(str(error))
+                log.info("event=send_waits digest=%s target=%s error=%s", output.digest, target.name, error)
+                await self._report_progress(output, target, error=format_error_for_report(error))
+        raise UploadFailed(f"no other node or bucket accepted the upload: {'; '.join(errors)}")
+
+    async def _upload_and_report(self, output: Output, target: UploadTarget) -> None:
+        await self._report_start(output, target)
+        if target.must_fetch:
+            await self._wait_for_fetch(output, target)
+        else:
+            await self._send_while_reporting(output, target)
+        self._record_position(output, target, output.size_bytes)
+
+    async def _send_while_reporting(self, output: Output, target: UploadTarget) -> None:
+        interval_s = self._store.options.storage_every_s
+        async with run_in_background(self._send_file(output, target)) as sending:
+            while not await wait_for_task(sending, interval_s):
+                with contextlib.suppress(ReplicaError):  # The upload does not depend on a leader.
+                    if await self._replica.read(self._is_cancelled):
+                        return
+                    await self._report_running_upload(output, target)
+        await self._report_progress(output, target, is_stored=True)
+
+    async def _send_file(self, output: Output, target: UploadTarget) -> None:
+        if not target.name.startswith(STORE):
+            await push_file_to_node(self._store, output.digest, target.name, target.address, staged=True)
+            return
+        cluster_id = self._replica.status().cluster_id
+        record = await self._replica.read(partial(build_metadata_of_output, cluster_id, self._job, output))
+        with self._store.transfers.active_uploads.track_upload(output.digest, target.name) as upload:
+            await upload_to_bucket(self._store, record, upload)
+
+    async def _report_running_upload(self, output: Output, target: UploadTarget) -> None:
+        uploads = self._store.transfers.active_uploads
+        done_bytes = max((upload.done_bytes for upload in uploads if upload.digest == output.digest), default=0)
+        self._record_position(output, target, done_bytes)
+        if not self._is_reporting:
+            self._start_reporting()
+            await self._report_start(output, target)
+        await self._report_progress(output, target, done_bytes)
+
+    async def _wait_for_fetch(self, output: Output, target: UploadTarget) -> None:
+        upload = await self._replica.read_linearizable(self._get_reported_upload)
+        reported_at_s = self._clock.boot_s()
+        while upload and upload.must_fetch and not await self._replica.read(self._is_cancelled):
+            if self._clock.boot_s() - reported_at_s >= FETCH_SILENCE_S:
+                raise UploadFailed(f"{target.name} has not reported its download for {FETCH_SILENCE_S:g} s")
+            await asyncio.sleep(FETCH_POLL_S)
+            previous, upload = upload, await self._replica.read(self._get_reported_upload)
+            if upload and upload != previous:
+                reported_at_s = self._clock.boot_s()
+                self._record_position(output, target, upload.done_bytes)
+        if upload and upload.error:
+            raise UploadFailed(f"{target.name}: {upload.error}")
+
+    def _record_position(self, output: Output, target: UploadTarget, done_bytes: int) -> None:
+        if done_bytes > self._furthest_bytes.get((output.digest, target.name), 0):
+            self._furthest_bytes[output.digest, target.name] = done_bytes
+            self._advanced_at_s = self._clock.boot_s()
+
+    async def _report_start(self, output: Output, target: UploadTarget) -> None:
+        if self._is_reporting:
+            job = self._job
+            start = StartOutputUpload(
+                job.job, job.fence, output.digest, output.size_bytes, target.name, target.must_fetch
+            )
+            await self._replica.propose([start])
+
+    async def _report_progress(
+        self, output: Output, target: UploadTarget, done_bytes: int = 0, *, is_stored: bool = False, error: str = ""
+    ) -> None:
+        if self._is_reporting:
+            job = self._job
+            report = ReportOutputUpload(job.peer, job.job, output.digest, target.name, done_bytes, is_stored, error)
+            await self._replica.propose([report])
