@@ -19,7 +19,7 @@ from statemachine.commands.orphans import (
     ReportOrphans,
 )
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import ORPHAN_ORIGINS
+from statemachine.feature_levels import ORPHAN_ORIGINS, REACHABLE_CHAMPIONS
 from statemachine.models import registry as model_registry
 from statemachine.models import reproductions, training_line
 from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
@@ -92,6 +92,8 @@ def _create_artifact_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origi
             seq=_adopt_original_sequence_number(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
             created_at_ms=txn.now_ms,
             counts=cmd.counts,
+            # A recovered champion is promoted below, for which it needs its holders.
+            holders=tuple(sorted(set(cmd.holders))) if txn.cluster.supports(REACHABLE_CHAMPIONS) else (),
             job=RECOVERED + origin.job if keeps_job else "",
             name=cmd.name,
             parent=cmd.parent,

@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 from statemachine.artifacts.result_copies import list_upload_targets, select_irreplaceable_outputs
 from statemachine.commands.artifacts import RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
-from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, JoinPeer, RemovePeer
+from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, JoinPeer, LeavePeer, RemovePeer
 from statemachine.errors import Code
 from statemachine.feature_levels import OUTPUT_UPLOADS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
@@ -84,7 +84,7 @@ UNPROVEN_COPIES = {
     "reported by a third node": (start_upload(), report_copy(by="other")),
     "of another target": (start_upload(), report_copy("other")),
     "started again": (start_upload(), report_copy(), start_upload()),
-    "on a removed node": (start_upload("other"), report_copy("other"), DrainPeer("other", True), RemovePeer("other")),
+    "on a removed node": (start_upload("other"), report_copy("other"), LeavePeer("other", 1, ""), RemovePeer("other")),
     "in a bucket without access": (start_upload("store:other"), report_copy("store:other")),
 }
 
