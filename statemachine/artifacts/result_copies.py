@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from statemachine.artifacts.durability import Durability, configured_copies
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
-from statemachine.artifacts.placement import compute_free_storage_bytes
 from statemachine.artifacts.registry import add_holder
+from statemachine.artifacts.replication import compute_free_storage_bytes
 from statemachine.commands.artifacts import AddHolder
 from statemachine.feature_levels import OUTPUT_UPLOADS
 from statemachine.schema.artifacts import TRAINING_STATE
