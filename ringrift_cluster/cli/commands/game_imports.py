@@ -36,8 +36,7 @@ def import_game_files(
         list[Path],
         Argument(
             help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2, xz or zstd. "
-            "For the "
-            "built-in learner, also SGF, PGN, files with one line of moves per game, and directories."
+            "For the built-in learner, also SGF, PGN, files with one line of moves per game, and directories."
         ),
     ],
     games: Annotated[int, Option(help="Number of games per file, if they cannot be counted automatically.", min=0)] = 0,
