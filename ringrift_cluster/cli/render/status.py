@@ -13,6 +13,7 @@ from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VOTER_SILENT
+from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.monitoring.alerts.failing_tasks import TASK_FAILING
 from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
@@ -29,7 +30,14 @@ MAX_LISTED_QUARANTINED = 5
 MAX_LISTED_BOTTLENECKS = 3
 #: The kinds of alerts with which the cluster is shown as degraded.
 DEGRADING_KINDS = frozenset(
-    {VOTER_SILENT.name, NODE_UNREACHABLE.name, NODE_DEGRADED.name, TASK_FAILING.name, *NodeProblemCode}
+    {
+        VOTER_SILENT.name,
+        NODE_UNREACHABLE.name,
+        NODE_DEGRADED.name,
+        TASK_FAILING.name,
+        UNSERVED_CHAMPION.name,
+        *NodeProblemCode,
+    }
 )
 #: Separates an alert from its advice, which is any later clause with a command.
 ADVICE = re.compile(r"; (?=[^;`]*`ringrift-node )")
