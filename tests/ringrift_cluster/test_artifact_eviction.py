@@ -50,7 +50,7 @@ def test_two_nodes_that_evict_the_same_file_at_once_leave_one_copy(tmp_path: Pat
         async with run_storage_maintenance(*nodes):
             await wait_until_async(lambda: sum(node.storage.status().evicted for node in nodes) == 1)
             await wait_until_async(
-                lambda: all(node.storage.inventory._refused_until_s or node.storage.status().evicted for node in nodes)
+                lambda: all(node.storage.evictor._refused_until_s or node.storage.status().evicted for node in nodes)
             )
         (left,) = made.artifact_row(digest).holders
         assert [node.name for node in nodes if node.blobs.path(digest)] == [left]
@@ -79,7 +79,7 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
         asked: list[type] = []
         made.cluster.propose = withdrawn  # type: ignore[method-assign]
         async with run_storage_maintenance(one):
-            await wait_until_async(lambda: digest in one.storage.inventory._refused_until_s)
+            await wait_until_async(lambda: digest in one.storage.evictor._refused_until_s)
         assert asked[:3] == [ReleaseHolder, AddHolder, ReleaseHolder]
         assert one.blobs.path(digest) is not None
 

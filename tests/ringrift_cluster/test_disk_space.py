@@ -51,7 +51,7 @@ def holder(site: StorageSite) -> StorageNode:
 @pytest.fixture
 async def small(site: StorageSite, disk: SimulatedDisk) -> AsyncIterator[StorageNode]:
     node = site.node("small", options=OPTIONS)
-    async with node.storage.inventory.free_space_for_writers():
+    async with node.storage.evictor.free_space_for_writers():
         yield node
 
 
@@ -76,7 +76,7 @@ async def test_a_file_that_cannot_fit_is_refused_without_deleting_copies_or_blam
     cached = add_old_copy(small, holder, 1)
     digest = holder.create_artifact(bytes(9_001))
     small.blobs.get_fetch_path(digest).write_bytes(bytes(0))
-    assert not await small.storage.inventory.evict_until_file_fits(digest, 9_001)
+    assert not await small.storage.evictor.evict_until_file_fits(digest, 9_001)
     assert digest in small.storage.status().last_error
     assert await fetch_small_files(small.transfers, [resolve_input(site.cluster.state, "", digest)]) == set()
     with pytest.raises(NoRoom):
@@ -113,7 +113,7 @@ async def test_a_resumed_download_keeps_its_partial_file(small: StorageNode, hol
     add_old_copy(small, holder, 1)
     digest = holder.create_artifact(bytes(9_000))
     small.blobs.get_fetch_path(digest).write_bytes(bytes(6_000))
-    assert await small.storage.inventory.evict_until_file_fits(digest, 9_000)
+    assert await small.storage.evictor.evict_until_file_fits(digest, 9_000)
     await small.fetch(digest)
     assert small.transfers.fetched_bytes == 3_000
 
@@ -123,10 +123,10 @@ async def test_a_low_disk_evicts_until_it_has_recovered(
 ) -> None:
     digests = [add_old_copy(small, holder, used_s) for used_s in range(3)]
     disk.other_bytes = 6_000
-    await small.storage.inventory.evict()
+    await small.storage.evictor.evict()
     assert small.blobs.digests() == set(digests)
     disk.other_bytes = 6_900
-    await small.storage.inventory.evict()
+    await small.storage.evictor.evict()
     assert small.blobs.digests() == {digests[2]}
 
 
@@ -141,7 +141,7 @@ async def test_a_full_disk_keeps_last_pinned_linked_recent_and_unlisted_files(
     os.utime(small.blobs.path_for_digest(unlisted), (0, 0))
     disk.other_bytes = disk.total_bytes
     with small.blobs.pin_files([pinned]):
-        await small.storage.inventory.evict()
+        await small.storage.evictor.evict()
     assert small.blobs.digests() == {last_copy, pinned, linked, recent, unlisted}
 
 

@@ -35,7 +35,7 @@ async def node(
             node = site.node("full", "storage", options=replace(EAGER, disk_floor=FreeSpaceThreshold()))
         else:
             node = site.node("full", "storage", quota_bytes=ROOM_BYTES)
-        async with node.storage.inventory.free_space_for_writers():
+        async with node.storage.evictor.free_space_for_writers():
             yield node
 
 
@@ -47,7 +47,7 @@ async def add_forgotten_file(node: StorageNode) -> str:
 
 
 async def make_room(node: StorageNode) -> bool:
-    return await node.storage.inventory.evict_until_file_fits(hashlib.sha256(NEW).hexdigest(), len(NEW))
+    return await node.storage.evictor.evict_until_file_fits(hashlib.sha256(NEW).hexdigest(), len(NEW))
 
 
 async def upload(node: StorageNode, data: bytes, *, staged: bool = False) -> str:

@@ -74,7 +74,7 @@ async def test_spare_copies_stop_below_the_quota_without_an_eviction_or_an_error
     for _ in range(2):
         await small.storage.inventory.reconcile()
         await small.storage.spare_games.fetch_next_page()
-        await small.storage.inventory.evict()
+        await small.storage.evictor.evict()
     status = small.storage.status()
     assert (status.fetched_files, status.evicted, status.last_error) == (2, 0, "")
     assert measure_shortfall(site.cluster.state).digests == []
@@ -94,7 +94,7 @@ async def test_an_upload_displaces_spare_games_before_any_other_file(
     model = holder.create_artifact(bytes(1_500), "model")
     small.blobs.measure_used_bytes()
     upload = PlannedCopy(model, 1_500, "model", "b", f"{site.url}/b", ())
-    async with small.storage.inventory.free_space_for_writers():
+    async with small.storage.evictor.free_space_for_writers():
         with small.blobs.pin_files([pinned]):
             await Uploader(holder.transfers).send(holder.blobs.path_for_digest(model), upload)
     assert small.blobs.digests() == {cached, last_copy, pinned, model}
@@ -108,7 +108,7 @@ async def test_spare_games_give_way_before_the_disk_is_low_and_do_not_return_at_
     store_file(1, site.node("a", role="voter"), small)
     await small.storage.inventory.reconcile()
     disk.other_bytes = 88_000
-    await small.storage.inventory.evict()
+    await small.storage.evictor.evict()
     disk.other_bytes = 0
     await small.storage.spare_games.fetch_next_page()
     assert small.blobs.digests() == set()
@@ -117,7 +117,7 @@ async def test_spare_games_give_way_before_the_disk_is_low_and_do_not_return_at_
 async def test_a_file_larger_than_the_quota_displaces_no_spare_games(site: StorageSite) -> None:
     small = site.node("b", role="voter", quota_bytes=5_000)
     spare = store_file(1, site.node("a", role="voter"), small)
-    async with small.storage.inventory.free_space_for_writers():
+    async with small.storage.evictor.free_space_for_writers():
         await small.blobs.free_quota_for_file(5_001)
     assert small.blobs.digests() == {spare}
 
@@ -130,7 +130,7 @@ async def test_a_follower_behind_nat_fetches_the_second_copy_of_a_model_and_keep
         await wait_until_async(lambda: site.artifact_row(model).holders == ("a", "w"))
     os.utime(follower.blobs.path_for_digest(model), (1, 1))
     follower.blobs.quota_bytes = 1
-    await follower.storage.inventory.evict()
+    await follower.storage.evictor.evict()
     assert (follower.blobs.digests(), voter.storage.status().last_error) == ({model}, "")
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
-from executors.agent.artifacts.eviction import read_artifact_digests
+from executors.agent.artifacts.inventory import read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.replica_client import ReplicaClient
 from executors.backoff import Backoff

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.replica_client import ReplicaClient
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from statemachine.commands.orphans import MAX_REPORTED_CONFIGS, ReportOrphanedStates, ReportOrphans

@@ -8,7 +8,7 @@ import logging
 from functools import partial
 from typing import NamedTuple
 
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.output_uploads import format_error_for_report
 from executors.agent.concurrency import run_in_background, wait_for_task
@@ -49,10 +49,10 @@ def _find_outputs_sent_to(peer: str, state: State) -> tuple[set[str], set[_Fetch
 class OutputFetcher:
     """Use an instance from a single event loop."""
 
-    def __init__(self, store: NodeStore, replica: ReplicaClient, inventory: ArtifactInventory) -> None:
+    def __init__(self, store: NodeStore, replica: ReplicaClient, evictor: ArtifactEvictor) -> None:
         self._store = store
         self._replica = replica
-        self._inventory = inventory
+        self._evictor = evictor
         self._fetches: dict[_FetchRequest, asyncio.Task[None]] = {}
         self._pins = contextlib.ExitStack()
 
@@ -94,7 +94,7 @@ class OutputFetcher:
         blobs, transfers = self._store.blobs, self._store.transfers
         if await blobs.run_in_thread(blobs.keep_file_if_already_stored, request.digest):
             return
-        await self._inventory.make_room_for_file(request.digest, request.size_bytes)
+        await self._evictor.make_room_for_file(request.digest, request.size_bytes)
         # The request shows that the source is running, even if it was unreachable a moment ago.
         transfers.backoff.record_success(request.source[0])
         await transfers.fetch_file_without_retry(

@@ -21,7 +21,7 @@ from itertools import islice, takewhile
 
 from executors.agent.artifacts.bucket_uploads import ObjectStoreUploader
 from executors.agent.artifacts.copy_queue import Transfer
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.replica_client import ReplicaClient
 from executors.gathering import gather_and_cancel_on_error
@@ -82,7 +82,7 @@ class ArtifactReplicator:
         store: NodeStore,
         replica: ReplicaClient,
         clock: Clock,
-        inventory: ArtifactInventory,
+        evictor: ArtifactEvictor,
         store_sync: ObjectStoreUploader | None,
         fail: Callable[[str], None],
     ) -> None:
@@ -90,7 +90,7 @@ class ArtifactReplicator:
         self._store = store
         self._replica = replica
         self._clock = clock
-        self._inventory = inventory
+        self._evictor = evictor
         self._store_sync = store_sync
         self._fail = fail
         self._transfers = store.transfers
@@ -427,7 +427,7 @@ class ArtifactReplicator:
         # A failed eviction scans the whole store, so it is not repeated for every file of the round.
         if copy.size_bytes >= self._unfit_bytes:
             return False
-        if not await self._inventory.evict_until_file_fits(copy.digest, copy.size_bytes):
+        if not await self._evictor.evict_until_file_fits(copy.digest, copy.size_bytes):
             self._unfit_bytes = copy.size_bytes
             return False
         try:

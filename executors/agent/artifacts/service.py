@@ -2,7 +2,8 @@
 
 report       immediately report received files, and nodes that sent corrupt data
 staged       report uploaded job outputs as soon as the cluster lists them
-inventory    reconcile the store directory with the cluster state, enforce the quota and free disk space
+inventory    reconcile the store directory with the cluster state
+evictor      enforce the quota and free disk space
 replicator   create the copies that the replication plan assigns to this node
 awaited      give priority to the files that jobs wait for, and report their progress
 outputs      fetch and keep the second copies that the jobs of other nodes wait for
@@ -28,7 +29,8 @@ from executors.agent.artifacts.awaited_files import CHECKS_PER_REPORT, AwaitedFi
 from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.bucket_uploads import ObjectStoreUploader
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.eviction import ArtifactEvictor
+from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.output_fetches import OutputFetcher
@@ -89,6 +91,9 @@ class StorageService:
         self.inventory = ArtifactInventory(
             store, replica, clock, cluster, self._record_storage_error, self.request_storage_check
         )
+        self.evictor = ArtifactEvictor(
+            store, replica, clock, cluster, self.inventory, self._record_storage_error, self.request_storage_check
+        )
         self.scrubber = ChecksumScrubber(store, replica, clock, rng or random.Random())
         object_store = store.transfers.object_store
         self.store_sync = (
@@ -102,12 +107,12 @@ class StorageService:
         self._champions: dict[str, str] = {}
         self._newest_model = ""
         self.replicator = ArtifactReplicator(
-            store, replica, clock, self.inventory, self.store_sync, self._record_storage_error
+            store, replica, clock, self.evictor, self.store_sync, self._record_storage_error
         )
         self.awaited_files = AwaitedFileTracker(store, replica, self.replicator)
-        self.output_fetcher = OutputFetcher(store, replica, self.inventory)
+        self.output_fetcher = OutputFetcher(store, replica, self.evictor)
         self.prefetcher = GamePrefetcher(store, replica, clock)
-        self.spare_games = SpareGameFetcher(store, replica, self.inventory)
+        self.spare_games = SpareGameFetcher(store, replica, self.evictor)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -136,7 +141,7 @@ class StorageService:
             copied=self.replicator.copied,
             sent=self.replicator.sent,
             stored=self.store_sync.stored if self.store_sync else 0,
-            evicted=self.inventory.evicted,
+            evicted=self.evictor.evicted,
             scrubbed=self.scrubber.scrubbed,
             quarantined=self.scrubber.quarantined,
             fetched_files=transfers.fetched_files,
@@ -168,7 +173,7 @@ class StorageService:
     async def _fetch_for_client(self, digest: str) -> None:
         try:
             artifact = await self._replica.resolve_file_holders(digest)
-            await self.inventory.make_room_for_file(digest, artifact.size_bytes)
+            await self.evictor.make_room_for_file(digest, artifact.size_bytes)
             await self._transfers.fetch_file_without_retry(
                 digest, artifact.size_bytes, artifact.holders, artifact.store_nodes
             )
@@ -227,7 +232,7 @@ class StorageService:
     async def run(self) -> None:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with (
-            self.inventory.free_space_for_writers(),
+            self.evictor.free_space_for_writers(),
             contextlib.AsyncExitStack() as cleanup,
             asyncio.TaskGroup() as group,
         ):
@@ -353,7 +358,7 @@ class StorageService:
                 raise
             self._is_listing_incomplete = False
         await self._restore_orphans_and_write_metadata()
-        await self.inventory.evict()
+        await self.evictor.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested
         is_plan_due = now - self._planned_s >= rules.collect_ms / 1000
         if is_forced or is_audit_requested or self.replicator.next_batch_offset or is_plan_due:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from itertools import islice
 
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.prefetch import fetch_files_that_fit
 from executors.agent.replica_client import ReplicaClient
@@ -26,17 +26,17 @@ NEWEST_ROWS = 500
 class SpareGameFetcher:
     """Fetches spare copies to one node. Use it from a single event loop."""
 
-    def __init__(self, store: NodeStore, replica: ReplicaClient, inventory: ArtifactInventory) -> None:
+    def __init__(self, store: NodeStore, replica: ReplicaClient, evictor: ArtifactEvictor) -> None:
         self._store = store
         self._replica = replica
-        self._inventory = inventory
+        self._evictor = evictor
         self._page_offset = 0
 
     async def fetch_next_page(self) -> None:
         """Attempt the spare copies of the newest files and of a page of all files. Raises ReplicaError and OSError."""
         digests, self._page_offset = await self._replica.read(self._list_assigned_digests)
         for start in range(0, len(digests), MAX_BATCH_FILES):
-            if not self._inventory.accepts_spare_games:
+            if not self._evictor.accepts_spare_games:
                 return
             batch = digests[start : start + MAX_BATCH_FILES]
             files = await self._replica.read(partial(self._resolve_files_still_assigned, batch))

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable
 
 from executors.agent.artifacts.awaited_files import report_transfers_to_own_jobs
-from executors.agent.artifacts.eviction import read_artifact_digests
+from executors.agent.artifacts.inventory import read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.concurrency import run_until_first_done
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient

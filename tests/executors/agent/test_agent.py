@@ -11,7 +11,7 @@ import pytest
 
 from executors.agent import reconcile
 from executors.agent.agent import CANCELLED_CLOSE_S
-from executors.agent.artifacts.eviction import ArtifactInventory
+from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.options import AgentOptions

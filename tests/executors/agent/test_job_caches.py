@@ -44,11 +44,11 @@ async def test_the_cache_of_an_adopted_job_counts_but_is_evicted_only_after_the_
         blobs.quota_bytes = 500
         await node.restart_agent()
         await wait_until_async(lambda: list_names(caches_dir) == [used_name])
-        await node.agent.storage.inventory.evict()
+        await node.agent.storage.evictor.evict()
         assert node.agent.resources.store.caches.size_bytes == 1000
         (node.folder(job.job) / "go").touch()
         await wait_until_async(lambda: node.cluster.work("w").status is WorkStatus.COMPLETED)
-        await node.agent.storage.inventory.evict()
+        await node.agent.storage.evictor.evict()
         await wait_until_async(lambda: not list_names(caches_dir))
 
 

@@ -242,10 +242,10 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         (tmp_path / "go").touch()
         await wait_until_async(lambda: projects.built_version_digests == {used.digest})
         blobs.quota_bytes = 1
-        await one.one.agent.storage.inventory.evict()
+        await one.one.agent.storage.evictor.evict()
         await one.completed("b")
         await wait_until_async(lambda: not one.one.agent.runners)
-        await one.one.agent.storage.inventory.evict()
+        await one.one.agent.storage.evictor.evict()
         assert not projects.built_version_digests
         assert not list((one.one.data_dir / "projects").iterdir())
 
@@ -269,7 +269,7 @@ open(os.environ["RINGRIFT_JOB_DIR"] + "/result.json", "w").write(json.dumps({"me
             assert await one.completed(work) == {"found": str(number)}
         await wait_until_async(lambda: not one.one.agent.runners)
         blobs.quota_bytes = 1_000_000
-        await one.one.agent.storage.inventory.evict()
+        await one.one.agent.storage.evictor.evict()
         await wait_until_async(lambda: not list((one.one.data_dir / "job-caches").iterdir()))
         assert len(one.one.agent.resources.store.projects.built_version_digests) == 2
 

@@ -65,6 +65,6 @@ async def test_idle_copies_give_way(
             blobs.quota_bytes = blobs.used_bytes + 1
         else:
             monkeypatch.setattr(blobs.reservations, "measure_room_bytes", lambda *_: 2 - copies.idle_bytes)
-        await node.agent.storage.inventory.evict()
+        await node.agent.storage.evictor.evict()
         assert copies.idle_bytes == 0
         assert stored_file.exists()

@@ -123,7 +123,7 @@ async def test_a_prefetch_neither_evicts_nor_fetches_an_evicted_file_again(site:
     await trainer.storage.inventory.reconcile()
     needed = trainer.create_artifact(bytes(200), "data")
     with trainer.blobs.pin_files([cached, needed]):
-        await trainer.storage.inventory.evict()
+        await trainer.storage.evictor.evict()
     trainer.storage.prefetcher._windows_examined_s = float("-inf")
     await trainer.storage.prefetcher.prefetch_new_games()
     assert (trainer.storage.status().evicted, trainer.transfers.fetched_files) == (1, 2)
