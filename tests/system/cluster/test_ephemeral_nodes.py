@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import signal
 import subprocess
 import sys
+import tarfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -85,6 +87,19 @@ class Site:
     def table(self, name: str) -> dict[str, Any]:
         return dict(self.voter.get("/state/dump")["tables"][name])
 
+    def read_last_uploaded_step(self) -> int:
+        """Return the highest step in this test's checkpoints on the voter, or 0 if there is no checkpoint."""
+        steps = [0]
+        for digest, row in self.table("artifacts").items():
+            if row["job"].startswith(self.name) and "v1" in row["holders"]:
+                response = httpx.get(f"{self.voter.url}/artifacts/{digest}", headers=self.voter.headers)
+                response.raise_for_status()
+                with tarfile.open(fileobj=io.BytesIO(response.content)) as archive:
+                    step_file = archive.extractfile("step")
+                    assert step_file is not None
+                    steps.append(int(step_file.read()))
+        return max(steps)
+
     def kill_all(self) -> None:
         for process in self.processes:
             if process.poll() is None:
@@ -148,17 +163,14 @@ def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_ch
     site.voter.propose(change_setting("timing", replace(TIMING, checkpoint_ms=500)))
     site.submit()
     site.start()
-    wait_until(
-        lambda: any(
-            row["job"].startswith(site.name) and "v1" in row["holders"] for row in site.table("artifacts").values()
-        ),
-        "a checkpoint on the voter",
-        60.0,
-    )
+    first_step = wait_until(site.read_last_uploaded_step, "a checkpoint on the voter", 60.0)
+    wait_until(lambda: site.read_last_uploaded_step() > first_step, "a later checkpoint on the voter", 60.0)
     site.kill_all()
+    last_step = wait_until(site.read_last_uploaded_step, "the last checkpoint on the voter")
     site.start()
     site.wait_for_start(2)
-    assert site.steps("resumed")[1] > 0
+    # The voter may register one more checkpoint that arrived just before the kill.
+    assert site.steps("resumed")[1] >= last_step > first_step
 
 
 def test_a_counted_result_survives_a_kill_without_notice(site: Site):

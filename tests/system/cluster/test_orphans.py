@@ -60,6 +60,12 @@ def test_a_champion_that_is_newer_than_the_backup_survives_the_restore(tmp_path:
             return [(file["digest"], file["holders"]) for file in files]
 
         wait_until(lambda: orphans() == [(second, ["f1"])], "the listing through the relay")
+        # The restore loses the promotion since the backup, but keeps the earlier champion and its file.
+        with Client(voter.url, token=cluster.token) as client:
+            assert client.status().champions == {CONFIG: first}
+            client.download(first, tmp_path / "restored")
+        assert (tmp_path / "restored").read_text() == "first"
+
         cli("artifacts", "register", *api)
         cli("models", "promote", CONFIG, second[:12], "--reason", "recovered", *api)
         wait_until(lambda: not alerts(), "the end of the alert")

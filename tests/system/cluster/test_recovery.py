@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.client import Client
 from tests.support.background_load import submit_in_background
 from tests.support.node_commands import cli, status_of
 from tests.support.node_processes import NodeProcess, TestCluster, free_ports
@@ -70,9 +71,15 @@ def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluste
         new.kill()
 
 
-def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) -> None:
+def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster, tmp_path: Path) -> None:
     keep, follower = cluster.nodes["v2"], cluster.nodes["f1"]
     assert all(add(keep, f"kept{n}") for n in range(10))
+    digests = {}
+    for survivor in (keep, follower):
+        model_path = tmp_path / survivor.name
+        model_path.write_text(f"weights on {survivor.name}")
+        with Client(survivor.url) as client:
+            digests[survivor.name] = client.upload(model_path, kind="model", config="square8_2p")
     old = keep.get("/status")["cluster_id"]
     cluster.wait_for_same_digest()
     kept = work_of(keep)
@@ -100,6 +107,13 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) ->
     assert "cluster_changed" in follower.log
     follower.start()
     wait_until(lambda: "new" in work_of(follower), "the follower to follow the new cluster", 60.0)
+
+    # The files of the survivors are intact.
+    wait_until(lambda: status_of(again, "f1") == "alive", "the follower to be alive", 60.0)
+    with Client(again.url) as client:
+        for name, digest in digests.items():
+            client.download(digest, tmp_path / digest)
+            assert (tmp_path / digest).read_text() == f"weights on {name}"
 
     # A lost voter that returns with its old files is rejected and changes nothing.
     lost = cluster.nodes["v1"]

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.client import Client
 from ringrift_cluster.projects import manifest
 from tests.support.checkouts import write
 from tests.support.node_commands import cli, status_of
@@ -18,11 +19,15 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
-#: A model file lists its training runs, so its content shows its provenance.
+#: A model file lists its training runs, and whether each run started with a training state.
 PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('first')",
     "play.py": "import sys, uuid; open(sys.argv[2], 'w').writelines(f'{uuid.uuid4()}\\n' for _ in range(3))",
-    "train.py": "import sys, uuid; open(sys.argv[3], 'w').write(f'{open(sys.argv[1]).read()} {uuid.uuid4()}')",
+    "train.py": """import pathlib, sys, uuid
+init, _, model, optimizer = map(pathlib.Path, sys.argv[1:])
+start = "resumed" if optimizer.exists() else "fresh"
+model.write_text(f"{init.read_text()} {start}:{uuid.uuid4()}")
+optimizer.write_text(model.read_text())""",
     "match.py": """import os, sys
 a, b, games = *map(os.path.getsize, sys.argv[1:3]), int(sys.argv[3])
 wins = games // 2 if a == b else games * (a > b)
@@ -36,7 +41,7 @@ outputs = [{ glob = "*.pt", kind = "model" }]
 run = "python -S play.py {model} {out}/games.txt"
 outputs = [{ glob = "*.txt", kind = "games", count = "lines", unit = "games" }]
 [training]
-run = "python -S train.py {init} {inputs:games} {out}/model.pt"
+run = "python -S train.py {init} {inputs:games} {out}/model.pt {state}/optimizer"
 outputs = [{ glob = "*.pt", kind = "model" }]
 [evaluation]
 run = "python -S match.py {a} {b} {games}"
@@ -113,7 +118,13 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     voter.start()
     worker.start()
     wait_until(lambda: status_of(voter, "f1") == "dead", "the lost worker to be declared dead", 90.0)
+    with Client(voter.url) as client:
+        client.download(saved, tmp_path / "restored")
+    assert (tmp_path / "restored").read_text() == weights
     known = {row["digest"] for row in table(voter, "models")}
     cli("retire", "f1", *api)
     successor = wait_until(lambda: {champion(voter)} - known, "a new champion", 120.0).pop()
-    assert (worker.folder / "artifacts" / successor[:2] / successor).read_text().startswith(f"{weights} ")
+    successor_weights = (worker.folder / "artifacts" / successor[:2] / successor).read_text()
+    assert successor_weights.startswith(f"{weights} ")
+    later_runs = successor_weights.removeprefix(weights).split()
+    assert {run.partition(":")[0] for run in later_runs} == {"resumed"}
