@@ -38,7 +38,10 @@ def is_permanent_node(state: State, peer: Peer) -> bool:
     if peer.ephemeral or peer.role == SSH or get_not_ready_code(peer) is NotReadyCode.PREEMPTED:
         return False
     machine = state.machines().get(peer.peer)
-    return machine is None or machine.rented is None
+    if machine is None:
+        # A rented machine has no inventory entry while the autoscaler believes it gone, or after a restore.
+        return peer.peer not in state.rentals.machines
+    return machine.rented is None
 
 
 def designated_storage_nodes(state: State) -> list[Peer]:

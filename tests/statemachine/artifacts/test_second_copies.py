@@ -20,6 +20,7 @@ from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.peers import PREEMPTED
 from statemachine.settings import Artifacts, Machine, Rented
+from statemachine.settings.autoscaling import Rental, Rentals
 from statemachine.types import Evidence, Input, Output
 from statemachine.work.project_versions import PROJECT
 from tests.support import state_machine as steps
@@ -75,8 +76,10 @@ def test_a_follower_releases_only_the_files_that_training_does_not_need():
 
 def test_only_a_valid_copy_on_a_live_permanent_holder_replaces_the_second_copy():
     rent = change_setting("machine/c", Machine(rented=Rented("small", 5, 1)))
+    rent_without_entry = change_setting("rentals", Rentals({"c": Rental("small", 5, 1, gone=True)}))
+    losses = LeavePeer("c", 1), ReportCorruptCopy(HEAD, "c", "a"), ReleaseHolder(HEAD, "c")
     holders = join_node("b"), join_node("c"), AddHolder(HEAD, "b"), AddHolder(HEAD, "c")
-    for harm in (rent, LeavePeer("c", 1), ReportCorruptCopy(HEAD, "c", "a"), ReleaseHolder(HEAD, "c")):
+    for harm in (rent, rent_without_entry, *losses):
         cluster = train_on_the_voter(*holders, harm)
         cluster.assert_refused(ReleaseHolder(HEAD, "b"), Code.CONFLICT)
         assert cluster.apply_steps(AddHolder(HEAD, "store:bucket"), ReleaseHolder(HEAD, "b")) is True
