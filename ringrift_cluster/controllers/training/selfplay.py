@@ -101,7 +101,8 @@ def _count_jobs_on_unreachable_nodes(state: State) -> Counter[str]:
             continue
         for name in job_names:
             job = state.jobs[name]
-            if job.work_type == "selfplay":
+            # A cancelled item has left the queue already, although its job remains until the lease expires.
+            if job.work_type == "selfplay" and state.work[job.work].status in LIVE_WORK:
                 job_counts[job.config] += 1
     return job_counts
 

@@ -142,6 +142,10 @@ def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
     cluster.advance_time(32_000, beating=("a",))
     assert cluster.state.index.count_live_jobs("selfplay", CONFIG) == 2
     assert len(queue_selfplay(cluster.state)) == 2
+    for name in list(cluster.state.index.live_jobs_of("b")):
+        cluster.apply_steps(CancelWork(cluster.state.jobs[name].work, "outdated"))
+    assert cluster.state.index.count_live_jobs("selfplay", CONFIG) == 2
+    assert len(queue_selfplay(cluster.state)) == 2, "a cancelled item is replaced only once"
 
 
 def test_a_config_whose_first_model_was_rejected_gets_another_one() -> None:
