@@ -47,6 +47,7 @@ class Administrator:
         self._programs = programs
         self._spending = spending
         self._backup: StateMachine | None = None
+        self._is_shutting_down = False
         #: Called after each restore.
         self.restore_observers: list[Callable[[], None]] = []
         #: Called with the name of each machine whose files the administrator gives up.
@@ -93,6 +94,7 @@ class Administrator:
         self._world.cluster.restore(self._backup)
         self._backup = None
         for machine in self._world.machines.values():
+            machine.disk.results.clear()
             if machine.is_on:
                 machine.power_off()
                 machine.power_on()
@@ -113,6 +115,7 @@ class Administrator:
 
     def shut_down(self) -> None:
         """End all branches and stop self-play. Training, tests and rented machines must then end by themselves."""
+        self._is_shutting_down = True
         state = self._world.state
         for key, config in list(state.stored_configs.items()):
             if key in state.branches:
@@ -128,7 +131,9 @@ class Administrator:
         now_ms = self._world.now_ms
         self._waiting_since_ms = {alert.kind: self._waiting_since_ms.get(alert.kind, now_ms) for alert in alerts}
         for kind, respond in self._responses.items():
-            if now_ms - self._waiting_since_ms.get(kind, now_ms) >= RESPONSE_MS:
+            # An occasional baseline check ends this alert, so a late response might never come.
+            delay_ms = 0 if self._is_shutting_down and kind == "idle_machines" else RESPONSE_MS
+            if kind in self._waiting_since_ms and now_ms - self._waiting_since_ms[kind] >= delay_ms:
                 del self._waiting_since_ms[kind]
                 self._world.record_event("response", kind)
                 respond()

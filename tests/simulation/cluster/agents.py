@@ -7,6 +7,7 @@ from zlib import crc32
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
 from executors.results.killed_shims import classify_killed_shim
+from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands.gangs import ReportMemberReady
@@ -22,6 +23,7 @@ from tests.simulation.cluster.checkpoints import LOAD_ERROR, Checkpoints
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.inputs import Fetch, Inputs
 from tests.simulation.cluster.machines import Defect, Machine, Process
+from tests.simulation.cluster.outputs import SimulatedUploader
 from tests.simulation.cluster.programs import START_ERROR, Programs, is_from_user
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import STEP_MS
@@ -47,6 +49,8 @@ class Agents:
         self.broken_stages: set[tuple[str, str]] = set()
         #: Called with each job whose program starts.
         self.start_observers: list[Callable[[Job], None]] = []
+        #: Called with the machine and the result of each program that has ended, before its outputs are uploaded.
+        self.finish_observers: list[Callable[[Machine, CompleteJob], None]] = []
         #: Called with each reported job that was killed with its node, its item before, and whether it was the cause.
         self.kill_observers: list[Callable[[Job, Work, bool], None]] = []
 
@@ -64,7 +68,10 @@ class Agents:
         if not machine.is_on or machine.name not in self._world.state.peers or not self._has_valid_token(machine):
             return
         for job in self._list_live_jobs(machine):
-            self._stop_job(machine, job)
+            if job.job in machine.disk.results:
+                self._upload_and_report_result(machine, job)
+            else:
+                self._stop_job(machine, job)
         for artifact in last_copies.last_copies_on_node(self._world.state, machine.name):
             if artifact.digest in machine.disk.files:
                 self._storage.upload_to_durable_node(machine, artifact.digest)
@@ -76,6 +83,7 @@ class Agents:
         """Obtain a token and register the node if necessary. Return whether the node is a member of the cluster."""
         if not self._has_valid_token(machine) and not self._redeem_join_token(machine):
             machine.processes.clear()
+            machine.uploads.clear()
             return False
         if machine.stops_before_joining:
             machine.power_off()
@@ -127,12 +135,16 @@ class Agents:
         fences = {job.job: job.fence for job in self._list_live_jobs(machine)}
         machine.processes = {name: run for name, run in machine.processes.items() if fences.get(name) == run.fence}
         machine.preparations = {name: files for name, files in machine.preparations.items() if name in fences}
+        machine.uploads = {name: upload for name, upload in machine.uploads.items() if name in fences}
+        machine.disk.results = {name: result for name, result in machine.disk.results.items() if name in fences}
         for name in fences:
             # The report about an earlier job can change this one, if both belong to a gang.
             job = self._world.state.jobs[name]
             if job.actual not in LIVE_JOB:
                 continue
-            if name in machine.kill_evidence and job.actual is Actual.RUNNING and name not in machine.processes:
+            if name in machine.disk.results:
+                self._upload_and_report_result(machine, job)
+            elif name in machine.kill_evidence and job.actual is Actual.RUNNING and name not in machine.processes:
                 self._report_killed_job(machine, job)
             elif job.desired is Desired.STOP:
                 self._stop_job(machine, job)
@@ -217,7 +229,7 @@ class Agents:
         elif self._world.rng.random() < self.failure_chance:
             self.fail_job(machine, job, "user", "the program failed")
         elif process.remaining_ms <= 0:
-            self._report_result(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))
+            self._finish_program(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))
         elif job.work_type == "training" and not job.rank and self._world.is_due_every(CHECKPOINT_MINUTES):
             self.checkpoints.save(job)
             self.checkpoints.pack(machine, job, final=False)
@@ -240,17 +252,38 @@ class Agents:
         if result is None:
             self.fail_job(machine, job, "stopped", "the job was stopped")
         else:
-            self._report_result(machine, job, result)
+            self._finish_program(machine, job, result)
 
-    def _report_result(self, machine: Machine, job: Job, result: CompleteJob) -> None:
+    def _finish_program(self, machine: Machine, job: Job, result: CompleteJob) -> None:
         digests = [output.digest for output in result.outputs]
         self._world.file_sizes.update((output.digest, output.size_bytes) for output in result.outputs)
         self._storage.store(machine, digests)
-        uploads = (self._storage.upload_to_durable_node(machine, digest) for digest in digests)
-        if machine.is_ephemeral and not all(uploads):
-            self.fail_job(machine, job, "infrastructure", "cannot upload the job's outputs")
-            return
         del machine.processes[job.job]
+        machine.disk.results[job.job] = result
+        for observe in self.finish_observers:
+            observe(machine, result)
+        self._upload_and_report_result(machine, job)
+
+    def _upload_and_report_result(self, machine: Machine, job: Job) -> None:
+        """Start or continue the uploads of a finished program, and end its job when they have ended."""
+        result = machine.disk.results[job.job]
+        if job.job not in machine.uploads:
+            uploader = SimulatedUploader(self._world, self._storage, machine, job)
+            machine.uploads[job.job] = uploader.upload_outputs(result.outputs)
+        try:
+            machine.uploads[job.job].send(None)
+            return
+        except StopIteration:
+            self._report_result(machine, job, result)
+        except UploadFailed as error:
+            if machine.is_ephemeral:
+                self.fail_job(machine, job, "infrastructure", f"cannot upload the job's outputs: {error}")
+            else:
+                self._report_result(machine, job, result)
+        del machine.uploads[job.job]
+        del machine.disk.results[job.job]
+
+    def _report_result(self, machine: Machine, job: Job, result: CompleteJob) -> None:
         if self._cluster.accepts(result):
             return
         if is_from_user(self._world.state.work[job.work]):

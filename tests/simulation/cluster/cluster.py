@@ -52,7 +52,13 @@ class SimulatedCluster(Fleet):
         self.accepted: Counter[str] = Counter()
         #: The number of proposals after which the leader fails, or None if no failure is planned.
         self.proposals_until_failover: int | None = None
+        #: The feature level at which the cluster was created.
+        self.first_level = level
         super().__init__(peers=0, level=level, profile=None)
+
+    def configure_first_voter(self) -> None:
+        """Create the cluster, with the defaults of the current feature level."""
+        self.first_level = self.state.cluster.feature_level
         self.apply(ConfigureVoters((VOTER,)))
 
     def _new_id(self) -> str:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from executors.agent.artifacts.eviction import RELEASE_RETRY_S
 from executors.machine.disk_floor import RECOVERY_FACTOR, FreeSpaceThreshold, round_free_bytes
+from statemachine.artifacts.spare_games import find_spare_games_on_node
 from statemachine.commands.artifacts import ReleaseHolder
 from statemachine.types import PeerFacts
 from tests.simulation.cluster.machines import Machine
@@ -17,6 +18,8 @@ from tests.simulation.cluster.world import World
 DISK_BYTES = 100 * GIB
 THRESHOLD = FreeSpaceThreshold()
 MIN_FREE_BYTES = THRESHOLD.compute_min_free_bytes(DISK_BYTES)
+#: The room at which a low disk recovers. Spare copies of games give way below it.
+RECOVERY_BYTES = int(MIN_FREE_BYTES * (RECOVERY_FACTOR - 1)) + 1
 
 
 class Disks:
@@ -29,20 +32,21 @@ class Disks:
 
     def fill(self, machine: Machine, room_bytes: int) -> None:
         """Let another program use the disk, except for `room_bytes` above the low-disk threshold."""
-        machine.disk.capacity_bytes = self._measure_used_bytes(machine) + MIN_FREE_BYTES + room_bytes
+        machine.disk.capacity_bytes = self.measure_used_bytes(machine) + MIN_FREE_BYTES + room_bytes
 
     def measure_room_bytes(self, machine: Machine) -> int:
         """Return the free space above the low-disk threshold, which is negative below the threshold."""
         if machine.disk.capacity_bytes is None:
             return DISK_BYTES - MIN_FREE_BYTES
-        return machine.disk.capacity_bytes - self._measure_used_bytes(machine) - MIN_FREE_BYTES
+        return machine.disk.capacity_bytes - self.measure_used_bytes(machine) - MIN_FREE_BYTES
 
-    def _measure_used_bytes(self, machine: Machine) -> int:
+    def measure_used_bytes(self, machine: Machine) -> int:
         return sum(map(self._world.get_file_size, (*machine.disk.files, *machine.disk.orphans)))
 
     def add_space_to_facts(self, machine: Machine, facts: PeerFacts) -> PeerFacts:
         """Return the facts that a node reports. A disk with ample space is omitted, which saves time."""
         disk = machine.disk
+        facts = replace(facts, store_bytes=machine.quota_bytes)
         if disk.capacity_bytes is None:
             disk.is_low = False
             return facts
@@ -70,17 +74,25 @@ class Disks:
         return False
 
     def evict_if_due(self, machine: Machine) -> None:
-        """Evict copies if a node exceeds its quota or its disk is low."""
+        """Evict copies if a node exceeds its quota or its disk is low, and spare games shortly before that."""
         if not self._world.is_due_every(minutes=2):
             return
-        if machine.max_files:
-            self._evict_until(machine, lambda: len(machine.disk.files) <= machine.max_files)
+        self._evict_spare_games(machine, lambda: self.measure_room_bytes(machine) >= RECOVERY_BYTES)
+        if machine.quota_bytes:
+            self._evict_until(machine, lambda: self.measure_used_bytes(machine) <= machine.quota_bytes)
         if machine.disk.is_low:
-            self.make_room(machine, int(MIN_FREE_BYTES * (RECOVERY_FACTOR - 1)) + 1)
+            self.make_room(machine, RECOVERY_BYTES)
 
     def _evict_until(self, machine: Machine, is_done: Callable[[], bool]) -> None:
-        held_digests = self._world.state.index.digests_by_holder.get(machine.name, set())
-        evictable_digests = held_digests.difference(*(job.digests for job in machine.preparations.values()))
+        self._evict_spare_games(machine, is_done)
+        self._evict_oldest(machine, self._world.state.index.digests_by_holder.get(machine.name, set()), is_done)
+
+    def _evict_spare_games(self, machine: Machine, is_done: Callable[[], bool]) -> None:
+        if not is_done():
+            self._evict_oldest(machine, find_spare_games_on_node(self._world.state, machine.name), is_done)
+
+    def _evict_oldest(self, machine: Machine, digests: set[str], is_done: Callable[[], bool]) -> None:
+        evictable_digests = digests.difference(*(job.digests for job in machine.preparations.values()))
         for digest in [digest for digest in machine.disk.files if digest in evictable_digests]:
             if is_done():
                 return

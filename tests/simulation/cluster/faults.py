@@ -37,6 +37,7 @@ class Faults:
             (self._start_pod, 20),
             (self._switch_off_machine, 70),
             (self._lose_disk, 500),
+            (self._interrupt_upload, 15),
             (self._reclaim_rented_machine, 200),
             (self._cut_off_rented_machine, 120),
             (self._slow_down_link, 120),
@@ -106,10 +107,24 @@ class Faults:
 
     def _switch_off_machine(self) -> None:
         if machine := self._choose_follower():
-            minutes = self._rng.choice(OUTAGE_MINUTES)
-            self._world.record_event("outage", f"{machine.name} for {minutes} min")
-            machine.power_off()
-            self._world.schedule(minutes, partial(_end_outage, machine))
+            self._start_outage(machine)
+
+    def _start_outage(self, machine: Machine) -> None:
+        minutes = self._rng.choice(OUTAGE_MINUTES)
+        self._world.record_event("outage", f"{machine.name} for {minutes} min")
+        machine.power_off()
+        self._world.schedule(minutes, partial(_end_outage, machine))
+
+    def _interrupt_upload(self) -> None:
+        """Switch off the sender or the receiver of a job's output, which the other faults would rarely hit."""
+        jobs = self._world.state.jobs
+        names = (name for machine in self._world.machines.values() for name in machine.uploads)
+        uploading_jobs = (job for job in map(jobs.get, names) if job and job.actual == "running")
+        ends = {end for job in uploading_jobs if job.output_upload for end in (job.peer, job.output_upload.target)}
+        machine = self._choose_follower()
+        if machine and machine.name in ends:
+            self._world.record_event("interrupted upload", machine.name)
+            self._start_outage(machine)
 
     def _kill_node_with_jobs(self) -> None:
         machine = self._choose_follower()
@@ -143,7 +158,7 @@ class Faults:
             self._world.schedule(minutes, partial(_reconnect, machine))
 
     def _slow_down_link(self) -> None:
-        """Limit the link of a GPU node. Ephemeral nodes are exempt, because their uploads are modelled as immediate."""
+        """Limit the link of a GPU node. Ephemeral nodes are exempt, because their handovers take no time."""
         machines = self._world.machines.values()
         machine = self._rng.choice([machine for machine in machines if machine.facts.gpus and not machine.is_ephemeral])
         machine.link_bytes_per_s, minutes = self._rng.choice(LINK_BYTES_PER_S), self._rng.uniform(15, 90)

@@ -20,6 +20,8 @@ class Rule(StrEnum):
     TRANSFERS = "transfers"
     #: A file is copied if there is a place for it. Otherwise the status says so, and for a model also an alert.
     COPIES = "copies"
+    #: A model is safe before its job completes, and reachable when it is promoted. The wait costs no finished job.
+    RESULTS = "results"
     #: Torn checkpoints neither displace the last complete one nor fail their item.
     CHECKPOINTS = "checkpoints"
     #: A replica that is restored from a snapshot stays identical.

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from executors.results.killed_shims import KillEvidence
 from executors.storage.metadata import ArtifactMetadata
+from statemachine.commands.jobs import CompleteJob
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, PeerFacts
 from tests.simulation.cluster.gpus import GpuEnvironment
@@ -43,6 +45,8 @@ class Disk:
     orphans: dict[str, ArtifactMetadata] = field(default_factory=dict)
     #: The received bytes of incomplete files, from which a transfer resumes.
     partial_bytes: dict[str, int] = field(default_factory=dict)
+    #: The results of the programs that have ended, by job, until the node has reported them.
+    results: dict[str, CompleteJob] = field(default_factory=dict)
     #: The space that other programs leave to the store, or None if the space is ample.
     capacity_bytes: int | None = None
     #: Whether the node has reported a low disk.
@@ -83,8 +87,8 @@ class Machine:
     is_rented: bool = False
     defect: Defect | None = None
     gpu_environment: GpuEnvironment = field(default_factory=GpuEnvironment)
-    #: The number of files above which the node evicts copies, or 0 if it has no quota.
-    max_files: int = 0
+    #: The size of the store above which the node evicts copies, or 0 if it has no quota.
+    quota_bytes: int = 0
     #: The name of the join token with which the node obtains its own token.
     join_token: str = ""
     #: The digest of the node's token, or empty before it has one.
@@ -104,6 +108,8 @@ class Machine:
     processes: dict[str, Process] = field(default_factory=dict)
     #: The jobs that are being prepared, by ID.
     preparations: dict[str, Preparation] = field(default_factory=dict)
+    #: The running uploads of the outputs in `disk.results`, by job.
+    uploads: dict[str, Coroutine[None, None, None]] = field(default_factory=dict)
     #: For each code version that failed to build, the number of failures and the time of the next attempt.
     failed_builds: dict[str, tuple[int, int]] = field(default_factory=dict)
     #: The evidence about each job that was killed together with the node, by ID, and the job that really caused it.
@@ -128,6 +134,7 @@ class Machine:
         self.is_on = False
         self.processes.clear()
         self.preparations.clear()
+        self.uploads.clear()
 
     def power_on(self) -> None:
         self.is_on = True

@@ -19,6 +19,7 @@ from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from statemachine.artifacts import replication, training_needs
 from statemachine.artifacts.durability import Durability
+from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
 from statemachine.commands.orphans import Origin
@@ -32,6 +33,7 @@ from statemachine.state import State
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import (
     configs,
+    copies,
     files,
     jobs,
     lines,
@@ -127,12 +129,23 @@ def _build_item_without_retries(*arguments: Any, **options: Any) -> Command:
 
 
 def _count_planned_copies(state: State, durability: Durability, stores: set[str], row: Artifact) -> int:
-    copies = replication.plan_copies_of_files(state, [row.digest]).copies
-    return sum(copy.target in durability.storage for copy in copies)
+    plan = replication.plan_copies_of_files(state, [row.digest])
+    return sum(copy.target in durability.storage for copy in plan.copies)
 
 
 def _is_node_dead_or_removed(state: State, node: str) -> bool:
     return node not in state.peers or state.peers[node].status == "dead"
+
+
+class _DurabilityWithoutDrainedNodes(Durability):
+    def __init__(self, state: State) -> None:
+        super().__init__(state)
+        self.drained_nodes = []
+
+
+class _SecondCopiesWithoutProtection(SecondCopies):
+    def must_keep_copy(self, row: Artifact, node: str) -> bool:
+        return False
 
 
 REVERTS = {
@@ -497,6 +510,54 @@ REVERTS = {
         Rule.FILES,
         transfers.cut_off_rented_machine_with_last_copy,
         {"ringrift_cluster.extensions.autoscaler.instances._is_node_given_up_as_lost": _is_node_dead_or_removed},
+    ),
+    "job-completes-with-one-copy": Revert(
+        Rule.RESULTS,
+        copies.lose_trainer_after_its_result,
+        {"statemachine.artifacts.result_copies.OUTPUT_UPLOADS": NEVER},
+    ),
+    "receiver-deletes-uploaded-model": Revert(
+        Rule.RESULTS,
+        copies.lose_trainer_after_its_result,
+        {"tests.simulation.cluster.storage._find_outputs_sent_to": lambda peer, state: (set(), set())},
+    ),
+    "job-waits-for-full-disks": Revert(
+        Rule.RESULTS,
+        copies.train_while_other_disks_are_full,
+        {"executors.agent.artifacts.output_uploads.PERMANENT_WAIT_S": float("inf")},
+    ),
+    "champion-has-no-copy": Revert(
+        Rule.RESULTS,
+        copies.roll_back_to_model_on_dead_node,
+        {"statemachine.work.availability.REACHABLE_CHAMPIONS": NEVER},
+    ),
+    "follower-gets-no-second-copy": Revert(
+        Rule.COPIES,
+        copies.exceed_quota_of_follower_with_second_copy,
+        {"statemachine.artifacts.second_copies.SECOND_COPIES_ON_FOLLOWERS": NEVER},
+    ),
+    "follower-evicts-second-copy": Revert(
+        Rule.COPIES,
+        copies.exceed_quota_of_follower_with_second_copy,
+        {"statemachine.artifacts.registry.SecondCopies": _SecondCopiesWithoutProtection},
+    ),
+    "single-machine-raises-no-alert": Revert(
+        Rule.COPIES,
+        copies.fill_disk_of_only_follower,
+        {"ringrift_cluster.monitoring.alerts.copies._find_single_machine_alerts": lambda *_: ()},
+    ),
+    "games-get-no-spare-copy": Revert(
+        Rule.COPIES, copies.fill_storage_nodes_with_spare_games, {"statemachine.cluster.control.SPARE_GAMES": NEVER}
+    ),
+    "drained-voter-fails-jobs": Revert(
+        Rule.RESULTS,
+        copies.play_on_pod_while_voter_is_drained,
+        {"statemachine.artifacts.last_copies.Durability": _DurabilityWithoutDrainedNodes},
+    ),
+    "drained-voter-strands-files": Revert(
+        Rule.COPIES,
+        copies.scale_down_while_permanent_nodes_are_drained,
+        {"statemachine.artifacts.replication.Durability": _DurabilityWithoutDrainedNodes},
     ),
 }
 

@@ -60,6 +60,7 @@ class RandomRun(Simulation):
 
     def start_cluster(self) -> None:
         world, scenario = self.world, self.scenario
+        world.cluster.configure_first_voter()
         world.machines.update((machine.name, machine) for machine in scenario.build_machines(world.rng))
         self.provider.is_behind_nat = scenario.has_nat
         if scenario.defect is Defect.LACKS_OFFER:

@@ -21,7 +21,7 @@ from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
 from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
 from tests.simulation.cluster.programs import PACK, SHUFFLE
-from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.units import GIB, HOUR_MS, MIB, MINUTE_MS
 from tests.support.state_machine import change_setting, digest_of
 
 #: The first config trains on a gang of two nodes, the second on one GPU.
@@ -34,6 +34,8 @@ NODE_JOIN_TOKEN, POD_JOIN_TOKEN = JOIN_TOKENS = ("nodes", "pods")
 WINDOW_GAMES = 600
 #: A server, a workstation with a desktop, and a machine whose GPUs are in exclusive compute mode.
 GPU_ENVIRONMENTS = (GpuEnvironment(), GpuEnvironment(desktop_bytes=1_400 << 20), GpuEnvironment(single_process=True))
+#: No quota, room for one training state and its model, and room for a few generations.
+QUOTA_BYTES = (0, 300 * MIB, GIB)
 #: The first feature level with gangs and training states. The upgrade from it converts tokens and champion histories.
 OLDEST_LEVEL = 4
 #: The feature levels at which a run starts, with equal chances.
@@ -91,7 +93,7 @@ class Scenario:
             machines.append(Machine(name, facts, join_token=NODE_JOIN_TOKEN))
         for name in ("gpu-1", "gpu-2"):
             facts = build_facts(name, gpus=rng.choice((1, 2)), labels=(GANG_NETWORK,))
-            machine = Machine(name, facts, join_token=NODE_JOIN_TOKEN, max_files=rng.choice((0, 2, 25)))
+            machine = Machine(name, facts, join_token=NODE_JOIN_TOKEN, quota_bytes=rng.choice(QUOTA_BYTES))
             machine.gpu_environment = rng.choice(GPU_ENVIRONMENTS)
             machine.is_behind_nat = self.has_nat and name == "gpu-2"
             machines.append(machine)

@@ -7,6 +7,7 @@ import logging
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
@@ -36,12 +37,15 @@ from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.promotions import PromotionOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
+from tests.simulation.cluster.oracle.results import ResultOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
+from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
 from tests.simulation.cluster.oracle.verdicts import VerdictOracle
+from tests.simulation.cluster.outputs import wait_for_next_step
 from tests.simulation.cluster.programs import Programs
 from tests.simulation.cluster.scenario import CONFIGS
 from tests.simulation.cluster.storage import Storage
@@ -97,6 +101,8 @@ class Simulation:
         self._promotions = PromotionOracle(world)
         self._transfers = TransferOracle(world, storage.network, self.agents.inputs)
         self._copies = CopiesOracle(world, storage.disks)
+        self._second_copies = SecondCopyOracle(world, training)
+        self._results = ResultOracle(world, storage.disks, storage.network)
         self.administrator = Administrator(world, storage, programs, self._spending)
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
@@ -107,7 +113,8 @@ class Simulation:
         self.agents.kill_observers.append(memory_kills.observe_report)
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
-        storage.disks.eviction_observers.append(self._files.observe_eviction)
+        self.agents.finish_observers.append(self._results.observe_finish)
+        storage.disks.eviction_observers += [self._files.observe_eviction, self._second_copies.observe_eviction]
         self.provider.termination_observers += [self._files.observe_termination, self._spending.observe_termination]
         self.administrator.consent_observers.append(self._files.observe_consent)
         self.administrator.restore_observers += [
@@ -122,6 +129,7 @@ class Simulation:
             self._pacing.observe_restore,
             self._stalls.observe_restore,
             self._transfers.observe_restore,
+            self._results.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
@@ -194,6 +202,7 @@ class Simulation:
         world = self.world
         world.advance_clock()
         self._transfers.check_deadlines()
+        self._results.check_waiting_jobs()
         self.agents.step()
         world.cluster.run_controllers()
         self._scaling.step()
@@ -227,18 +236,21 @@ class Simulation:
         self._spending.check_alerts(alerts)
         self.pilots.check_alerts(alerts)
         self._copies.check_alerts(alerts)
+        self._second_copies.check_alerts(alerts)
         self.administrator.respond_to_alerts(alerts)
 
 
 @contextmanager
 def adapt_product(seed: int) -> Iterator[None]:
-    """Lower the thresholds, seed the autoscaler's secrets and silence its log."""
+    """Lower the thresholds, let uploads wait in virtual time, seed the autoscaler's secrets and silence its log."""
     secrets = random.Random(seed)
     with ExitStack() as stack:
         for name, value in THRESHOLDS.items():
             stack.enter_context(patch(name, value))
         # A node checks its awaited files once per step, which is longer than the interval between two real reports.
         stack.enter_context(patch("executors.agent.artifacts.awaited_files.CHECKS_PER_REPORT", 1))
+        virtual_asyncio = SimpleNamespace(sleep=wait_for_next_step)
+        stack.enter_context(patch("executors.agent.artifacts.output_uploads.asyncio", virtual_asyncio))
         stack.enter_context(
             patch(
                 "ringrift_cluster.extensions.autoscaler.execution.generate_secret", lambda: secrets.randbytes(32).hex()

@@ -1,4 +1,4 @@
-"""The storage service of each node: uploads, the replication plan, prefetching, listings and orphans."""
+"""The storage service of each node: uploads, the replication plan, spare games, prefetching, listings and orphans."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.orphans import build_orphaned_states_report
+from executors.agent.artifacts.output_fetches import _find_outputs_sent_to
 from executors.agent.artifacts.prefetch import QUOTA_FRACTION, list_games_to_prefetch
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
@@ -62,6 +63,7 @@ class Storage:
             self._replicate()
         self.transfers.step({machine.name: machine for machine in machines})
         if self._world.is_due_every(PREFETCH_MINUTES):
+            self._fetch_spare_games()
             for machine in machines:
                 self._prefetch(machine)
         for machine in machines:
@@ -86,27 +88,41 @@ class Storage:
             if not offset:
                 return
 
-    def _prefetch(self, machine: Machine) -> None:
-        if machine.disk.capacity_bytes is not None:
-            return  # A prefetch keeps a margin above the low-disk threshold, which a filled disk lacks.
+    def _fetch_spare_games(self) -> None:
         state = self._world.state
-        digests, _ = list_games_to_prefetch(state, machine.name, {})
+        for copy in replication.plan_spare_copies(state, state.artifacts):
+            if self._fetch_optional_file(self._world.machines[copy.target], copy.digest):
+                self._world.event_counts["spare copy"] += 1
+
+    def _prefetch(self, machine: Machine) -> None:
+        digests, _ = list_games_to_prefetch(self._world.state, machine.name, {})
         for digest in digests:
-            if machine.max_files and len(machine.disk.files) + 1 > machine.max_files * QUOTA_FRACTION:
-                return
-            if digest in machine.disk.files:
-                continue
-            download = self.network.find_download(digest, reachable_holders(state, state.artifacts[digest]), machine)
-            if download and self.network.send(download) is Delivery.ARRIVED:
+            if self._fetch_optional_file(machine, digest):
                 self._world.event_counts["prefetch"] += 1
+
+    def _fetch_optional_file(self, machine: Machine, digest: str) -> bool:
+        """Download a missing file if it fits without an eviction. Return whether the file has arrived."""
+        # An optional file keeps a margin above the low-disk threshold, which a filled disk lacks.
+        if machine.disk.capacity_bytes is not None or digest in machine.disk.files:
+            return False
+        limit_bytes = machine.quota_bytes * QUOTA_FRACTION - self._world.get_file_size(digest)
+        if machine.quota_bytes and self.disks.measure_used_bytes(machine) > limit_bytes:
+            return False
+        state = self._world.state
+        download = self.network.find_download(digest, reachable_holders(state, state.artifacts[digest]), machine)
+        return download is not None and self.network.send(download) is Delivery.ARRIVED
 
     def _list_store(self, machine: Machine) -> None:
         """Report missing files, delete this cluster's unlisted files, and set those of an earlier cluster aside."""
         cluster, disk = self._world.cluster, machine.disk
         self._listed_incarnations[machine.name] = machine.incarnation
+        pinned_digests, _ = _find_outputs_sent_to(machine.name, cluster.state)
+        pinned_digests.update(output.digest for result in disk.results.values() for output in result.outputs)
         for digest, metadata in list(disk.files.items()):
             if digest in cluster.state.artifacts:
                 disk.files[digest] = self._describe_file(digest)
+                continue
+            if digest in pinned_digests:
                 continue
             del disk.files[digest]
             if metadata.cluster_id != cluster.cluster_id:

@@ -15,6 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.cloud import OFFER
+from tests.simulation.cluster.directed.copies import lose_trainer_during_upload
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.directed.transfers import rent_machine_with_last_copy
 from tests.simulation.cluster.run import simulate
@@ -28,6 +29,7 @@ LONG = pytest.mark.long("simulate-cluster")
 COVERAGE = {
     *("outage", "lost disk", "failover", "restore", "reclaim", "handover", "pod lost", "launch", "termination"),
     *("slow link", "full disk", "rented outage", "refused copy", "ReportInputTransfer"),
+    *("StartOutputUpload", "slow output", "fetched output", "interrupted upload", "spare copy"),
     *("alert uploads_failing", "alert under_replicated_models", "alert last_copies"),
     *("PlaceGang", "SaveCheckpoint2", "ReleaseHolder", "ForgetArtifact", "RedeemToken", "RegisterOrphan3", "AddWork4"),
     *("DrainPeer", "RetryWork", "refused RetryWork", "refused RemoveArtifacts", "RollbackModel", "PromoteModel"),
@@ -59,9 +61,14 @@ def test_training_continues_across_an_upgrade(level):
         run.wait_until(lambda: run.state.index.champions[SOLO_CONFIG] != first_champion)
         run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         run.require_new_models()
+        assert not run.state.cluster.has_spare_games
         run.shut_down()
 
     assert run_scenario(upgrade_between_generations) == []
+
+
+def test_training_continues_after_the_loss_of_a_trainer_that_uploads():
+    assert run_scenario(lose_trainer_during_upload) == []
 
 
 @pytest.mark.parametrize(("kind", "is_terminated"), [("games", True), ("model", False)])

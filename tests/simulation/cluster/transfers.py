@@ -164,7 +164,7 @@ class NodeCopies:
         own_digests = sorted(self.queue.awaited_digests & self._machine.disk.files.keys())
         for copy in replication.plan_copies_of_files(self._world.state, own_digests).copies:
             target = self._world.machines.get(copy.target)
-            if target is not None and [name for name, _ in copy.sources] == [self._machine.name]:
+            if target is not None and copy.address and [name for name, _ in copy.sources] == [self._machine.name]:
                 self.start_copy(copy, Flow(copy.digest, self._machine, target, is_upload=True))
 
     async def relay_files_through_voters(self, digests: Sequence[str]) -> None:
@@ -201,6 +201,8 @@ class Transfers:
             if self._network.is_immediate(download):
                 return self._network.send(download) is Delivery.ARRIVED
             return self._activate_node(target).start_copy(copy, download)
+        if not copy.address:
+            return False  # The plan lets no holder push this copy.
         sources = self._network.list_sources(copy.digest, copy.sources)
         uploads = (Flow(copy.digest, source, target, is_upload=True) for source in sources)
         return any(self._activate_node(upload.source).start_copy(copy, upload) for upload in uploads)

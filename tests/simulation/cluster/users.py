@@ -79,7 +79,7 @@ class Users:
         return self._rng.choice([name for name, machine in machines if machine.is_permanent and name != "voter"])
 
     def _drain_node(self) -> None:
-        name = self._choose_permanent_node()
+        name = self._rng.choice([name for name, machine in self._world.machines.items() if machine.is_permanent])
         self._send(DrainPeer(name, True, REASON, self._rng.choice((0, MINUTE_MS))))
         self._send_later(self._rng.uniform(5, 40), DrainPeer(name, False))
 

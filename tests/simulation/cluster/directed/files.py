@@ -31,19 +31,18 @@ def take_snapshot_after_refused_removal(run: DirectedRun) -> None:
 
 
 def exceed_quota_of_last_durable_holder(run: DirectedRun) -> None:
-    """The only other copy of the champion is on a pod, and the storage node is off."""
+    """The only other copy of the newest games is on a pod, and the storage node is off."""
     run.start_cluster()
     storage_node = run.add_node(Machine("nas", build_facts("nas", slots=0, labels=(STORAGE,))))
     run.add_config()
     run.train_and_pause(generations=1)
-    champion = run.wait_for_champion()
-    holder = run.add_holder("holder", champion)
-    pod = run.add_holder("pod", champion, is_ephemeral=True)
+    games = run.list_files("games")[-1]
+    holder = run.add_holder("holder", games)
+    pod = run.add_holder("pod", games, is_ephemeral=True)
     storage_node.power_off()
-    run.lose_other_copies(champion, holder, pod)
-    run.storage.store(holder, run.list_files("games"))
-    holder.max_files = 1
-    run.wait_until(lambda: len(holder.disk.files) == 1)
+    run.lose_other_copies(games, holder, pod)
+    holder.quota_bytes = 1
+    run.run_for(minutes=2)
 
 
 def promote_branch_with_smaller_window(run: DirectedRun) -> None:

@@ -57,6 +57,7 @@ class DirectedRun(Simulation):
     def start_cluster(self, gpu_nodes: int = 2, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         """Start the voter, which stores the files, and the nodes `gpu-1`, `gpu-2` and so on."""
         self.send(RaiseFeatureLevel(level))
+        self.world.cluster.configure_first_voter()
         self.programs.elo_gains = (CLEAR_ELO_GAIN,)
         self.world.machines["voter"] = Machine("voter", build_facts("voter", slots=2), role="voter")
         self.administrator.upload_new_code()

@@ -22,7 +22,7 @@ def _add_slow_holder(run: DirectedRun, *, is_behind_nat: bool) -> Machine:
     return run.add_node(Machine("holder", facts, is_behind_nat=is_behind_nat, link_bytes_per_s=SLOW_BYTES_PER_S))
 
 
-def _add_storage_node(run: DirectedRun, name: str) -> Machine:
+def add_storage_node(run: DirectedRun, name: str) -> Machine:
     return run.add_node(Machine(name, build_facts(name, slots=0, labels=(STORAGE,))))
 
 
@@ -78,7 +78,7 @@ def cut_off_holder_during_upload(run: DirectedRun) -> None:
 
 def switch_off_holder_of_code(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=1)
-    storage_node = _add_storage_node(run, "nas")
+    storage_node = add_storage_node(run, "nas")
     code = run.state.projects()[PROJECT].selected
     run.wait_until(lambda: storage_node.name in run.state.artifacts[code].holders)
     run.lose_other_copies(code, storage_node)
@@ -91,7 +91,7 @@ def switch_off_holder_of_code(run: DirectedRun) -> None:
 
 def train_with_full_storage_node(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=1)
-    storage_node = _add_storage_node(run, "nas")
+    storage_node = add_storage_node(run, "nas")
     run.storage.disks.fill(storage_node, room_bytes=-GIB)
     run.add_config()
     champion = run.wait_for_champion()
@@ -103,8 +103,8 @@ def train_with_full_storage_node(run: DirectedRun) -> None:
 def write_files_that_fit_only_one_storage_node(run: DirectedRun) -> None:
     """The disk of the first node is not low, so only its free space tells the plan to avoid it."""
     run.start_cluster(gpu_nodes=1)
-    run.storage.disks.fill(_add_storage_node(run, "nas-1"), room_bytes=FILE_BYTES // 2)
-    spacious_node = _add_storage_node(run, "nas-2")
+    run.storage.disks.fill(add_storage_node(run, "nas-1"), room_bytes=FILE_BYTES // 2)
+    spacious_node = add_storage_node(run, "nas-2")
     digests = [_write_file(run, run.world.machines["gpu-1"]) for _ in range(12)]
     run.wait_until(lambda: all(digest in spacious_node.disk for digest in digests))
 

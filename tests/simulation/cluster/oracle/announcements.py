@@ -22,6 +22,8 @@ class AnnouncementOracle:
         self._world = world
         #: The announced stage of each config for which the running controller has yet to act.
         self._announced_stages: dict[str, str] = {}
+        #: The new items of decisions without results. A failover may have left only the first of them queued.
+        self._unconfirmed_items: set[str] = set()
         world.cluster.decision_observers.append(self._observe_decision)
         world.cluster.result_observers.append(self._observe_results)
 
@@ -48,7 +50,9 @@ class AnnouncementOracle:
         takes_announcements = controller != "promotion"
         if takes_announcements:
             self._announced_stages.clear()
-        queued_stages = {(item.config, item.work_type) for item in commands if isinstance(item, AddWork)}
+        items = [item for item in commands if isinstance(item, AddWork)]
+        self._unconfirmed_items.update(item.work for item in items if item.work not in self._world.state.work)
+        queued_stages = {(item.config, item.work_type) for item in items}
         examines_all_stages = takes_announcements and self._world.is_due_every(CHECK_MINUTES)
         if not queued_stages and not examines_all_stages:
             return
@@ -80,12 +84,11 @@ class AnnouncementOracle:
                 del self._announced_stages[key]
             elif steps or controller != "validation":
                 self._report(f"{stage} of {key} was announced, but not queued; the results of {controller}: {steps}")
+        self._unconfirmed_items -= {item.work for item, _ in results if isinstance(item, AddWork)}
 
     def _is_queued(self, item: AddWork, result: Result) -> bool:
         """A command that repeats the ID of a finished item can be accepted without an effect."""
-        state = self._world.state
-        row = state.work.get(item.work)
-        return isinstance(result, Done) and row is not None and row.created_at_ms == state.now_ms
+        return isinstance(result, Done) and item.work in self._world.state.work and item.work in self._unconfirmed_items
 
     def _find_config(self, command: Command) -> str:
         state = self._world.state

@@ -108,5 +108,4 @@ class CopiesOracle:
     def _accepts(self, place: Machine, file: Artifact) -> bool:
         # A node rounds the free space in its reports down.
         has_room = self._disks.measure_room_bytes(place) >= 1.1 * self._world.get_file_size(file.digest) + 2**21
-        is_in_service = place.is_reachable and not self._world.state.peers[place.name].draining
-        return has_room and is_in_service and not place.disk.is_low
+        return has_room and place.is_reachable and not place.disk.is_low

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, QueueGames
-from statemachine.commands.jobs import CompleteJob, ReportInputTransfer
+from statemachine.commands.jobs import CompleteJob, ReportInputTransfer, ReportOutputUpload
 from statemachine.feature_levels import PROGRESS_TIMES
+from statemachine.jobs.hung_jobs import build_progress_history_key
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import LIVE_WORK
@@ -34,10 +36,12 @@ def is_config_stall(alert: Alarm) -> bool:
 class StallOracle:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: When each config last ran a program, received a file, was changed or paused, or had its alert.
+        #: When each config last ran a program, transferred a file, was changed or paused, or had its alert.
         self._excused_at_ms: dict[str, int] = {}
         #: When a job of each config last delivered games, data or a model.
         self._delivered_at_ms: dict[str, int] = {}
+        #: When each job last uploaded a part of its outputs.
+        self._uploaded_at_ms: dict[str, int] = {}
         self._idle_since_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
 
@@ -52,6 +56,10 @@ class StallOracle:
         elif isinstance(command, ReportInputTransfer):
             jobs = filter(None, map(world.state.jobs.get, command.jobs))
             self._excused_at_ms.update((job.config, world.now_ms) for job in jobs)
+        elif isinstance(command, ReportOutputUpload) and command.done_bytes:
+            if self._belongs_to_stage(job := world.state.jobs[command.job]):
+                self._excused_at_ms[job.config] = world.now_ms
+                self._uploaded_at_ms[job.job] = world.now_ms
         elif isinstance(command, CompleteJob) and self._belongs_to_stage(job := world.state.jobs[command.job]):
             self._excused_at_ms[job.config] = world.now_ms
             if command.outputs and job.work_type != "evaluation":
@@ -94,24 +102,44 @@ class StallOracle:
             return ""  # After a permanent failure, neither its retries nor the other stages count as progress.
         if self._world.now_ms - self._delivered_at_ms.get(alert.config, -STALL_MS) < STALL_MS:
             return "a job has just delivered its result"
+        for name, at_ms in self._uploaded_at_ms.items():
+            if at_ms == self._world.now_ms and state.jobs[name].config == alert.config:
+                return f"the upload of {name} is advancing"
         jobs = [job for job in self._list_running_jobs() if job.config == alert.config]
         if any(reason.code in FAULT_CODES for reason in alert.reasons):
             jobs = [job for job in jobs if job.work_type != "evaluation"]
         jobs = [job for job in jobs if state.now_ms - job.started_at_ms >= STARTUP_MS]
+        jobs = [job for job in jobs if not self._has_outlasted_recent_jobs(job)]
         for job in jobs:
             is_whole_gang_running = all(member in jobs for member in list_gang_members(state.jobs, job))
             if is_whole_gang_running and state.work[job.work].status in LIVE_WORK:
                 return f"{job.job} is advancing"
         return ""
 
+    def _has_outlasted_recent_jobs(self, job: Job) -> bool:
+        """Simulated programs report no progress, so a much larger job looks like a stuck job."""
+        state = self._world.state
+        history = state.paces.get(build_progress_history_key(job.work_type, job.config))
+        durations_ms = history.silences_ms if history else ()
+        return len(durations_ms) >= 3 and state.now_ms - job.started_at_ms > 3 * max(durations_ms)
+
     def _check_silent_stop(self, key: str) -> None:
         world, state = self._world, self._world.state
         setting = state.settings[f"config/{state.index.root_config(key)}"]
         silent_ms = min(world.now_ms - self._excused_at_ms[key], state.now_ms - setting.at_ms)
         for node, idle_since_ms in self._idle_since_ms.items():
-            if min(silent_ms, world.now_ms - idle_since_ms) >= MAX_SILENT_STOP_MS:
+            is_overdue = min(silent_ms, world.now_ms - idle_since_ms) >= MAX_SILENT_STOP_MS
+            if is_overdue and not self._is_reserved_for_gang_of_other_config(node, key):
                 description = f"{key} has stood still for {silent_ms // MINUTE_MS} min without an alert"
                 world.findings.report(Rule.STALLS, f"{description}, although {node} is idle")
+
+    def _is_reserved_for_gang_of_other_config(self, node: str, key: str) -> bool:
+        state = self._world.state
+        name, is_reserved = SchedulingForecast(state).assignment_by_node.get(node, ("", False))
+        if not is_reserved:
+            return False
+        spec = state.work[name].spec
+        return spec.config != key and state.resource_needs(spec).nodes > 1
 
 
 def _reports_stall(alert: Alarm, key: str) -> bool:
