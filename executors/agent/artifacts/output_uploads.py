@@ -93,7 +93,8 @@ class OutputUploader:
         self._irreplaceable = await self._replica.read(select)
         self._is_reporting |= bool(self._irreplaceable)
         is_ephemeral = self._store.options.ephemeral
-        for output in outputs if is_ephemeral else self._irreplaceable:
+        awaited_outputs = outputs if is_ephemeral else self._irreplaceable
+        for output in awaited_outputs:
             if not await self._replica.read(partial(self._needs_copy, output)):
                 continue
             targets = await self._replica.read(partial(self._list_targets, output))

@@ -13,7 +13,6 @@ from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VOTER_SILENT
-from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.monitoring.alerts.failing_tasks import TASK_FAILING
 from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
@@ -35,7 +34,7 @@ DEGRADING_KINDS = frozenset(
         NODE_UNREACHABLE.name,
         NODE_DEGRADED.name,
         TASK_FAILING.name,
-        UNSERVED_CHAMPION.name,
+        "unserved_champion",  # Importing its module would slow down the start of every `status`.
         *NodeProblemCode,
     }
 )

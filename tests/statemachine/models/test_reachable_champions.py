@@ -7,7 +7,7 @@ import pytest
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.errors import Code
-from statemachine.feature_levels import REACHABLE_CHAMPIONS
+from statemachine.feature_levels import REACHABLE_CHAMPIONS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Evidence
 from tests.support.state_machine import CONFIG, digest_of, given, join_node
 
@@ -15,7 +15,7 @@ FORMER, CHAMPION, CANDIDATE = MODELS = tuple(map(digest_of, ("former", "champion
 BY_HAND = Evidence("operator", note="stronger")
 
 
-@pytest.mark.parametrize("level", [REACHABLE_CHAMPIONS - 1, REACHABLE_CHAMPIONS])
+@pytest.mark.parametrize("level", [REACHABLE_CHAMPIONS - 1, SUPPORTED_FEATURE_LEVEL])
 @pytest.mark.parametrize("loss", ["dead holder", "no holder"])
 @pytest.mark.parametrize(
     "command", [PromoteModel(CONFIG, CANDIDATE, CHAMPION, BY_HAND), RollbackModel(CONFIG, FORMER, CHAMPION, "weaker")]

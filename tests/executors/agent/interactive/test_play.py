@@ -45,7 +45,7 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
         data_dir=tmp_path,
         replica=SimpleNamespace(read=read),
         run_in_disk_pool=on_disk,
-        store=SimpleNamespace(blobs=SimpleNamespace(touch=touch), projects=None, caches=None),
+        store=SimpleNamespace(blobs=SimpleNamespace(touch_if_intact=touch), projects=None, caches=None),
         clock=Clock(),
     )
     made = PlayEnginePool(resources)

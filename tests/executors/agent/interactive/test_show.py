@@ -36,7 +36,7 @@ def games(tmp_path: Path) -> GameViewCache:
     async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
         return call(*args)
 
-    blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
+    blobs = SimpleNamespace(touch_if_intact=lambda digest: tmp_path / digest)
     store = SimpleNamespace(blobs=blobs, projects=None, caches=None)
     resources: Any = SimpleNamespace(
         data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=on_disk, store=store

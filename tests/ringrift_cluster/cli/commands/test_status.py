@@ -14,6 +14,7 @@ from ringrift_cluster.cli.commands.events import IMPORTANT, format_event_line
 from ringrift_cluster.cli.commands.history import parse_day_to_time_range
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
+from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.protocol.event_kinds import KINDS
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
@@ -75,6 +76,14 @@ def test_an_event_says_how_long_ago_it_was() -> None:
     event = Event(7, 20, 60_000, "PeerJoined", "gpu-1", {"role": "follower"})
     assert format_event_line(event, 360_000).split() == ["7", "5", "min", "ago", "PeerJoined", "gpu-1", "role=follower"]
     assert format_event_line(event, 60_000).split()[1] == "now"
+
+
+def test_a_cluster_without_the_file_of_its_champion_is_degraded() -> None:
+    status = replace(
+        build_example_response(Status, ()), halted=None, alarms=(UNSERVED_CHAMPION.build_alert(1, "", ""),)
+    )
+    headline, *_ = format_cluster_status(status, Overview(configs=[]), "http://a:1")
+    assert "degraded" in next(iter(headline.render_lines()))
 
 
 def test_status_shows_the_raft_state_of_a_node_that_is_not_current() -> None:

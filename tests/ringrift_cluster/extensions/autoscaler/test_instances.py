@@ -28,7 +28,7 @@ from ringrift_cluster.extensions.autoscaler.instances import (
     group_instances_by_machine_name,
 )
 from ringrift_cluster.fleet.inventory import mark_for_termination
-from statemachine.artifacts.last_copies import COPY_MS
+from statemachine.artifacts.last_copies import COPY_MS, find_last_copy_digests
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
@@ -170,9 +170,14 @@ def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
     assert step(cluster) == TerminateMachineStep(HERE)
 
 
-@pytest.mark.parametrize(
-    "leaves", [DrainPeer("other", True), LeavePeer("other", 1), change_setting("machine/other", ENDING)], ids=str
-)
+def test_a_drained_permanent_node_takes_over_the_last_copy_of_a_machine():
+    cluster = holding()
+    cluster.apply_steps(AddHolder(FILE, "other"), DrainPeer("other", True))
+    assert step(cluster) == TerminateMachineStep(HERE)
+    assert find_last_copy_digests(cluster.state, "other") == {FILE}
+
+
+@pytest.mark.parametrize("leaves", [LeavePeer("other", 1), change_setting("machine/other", ENDING)], ids=str)
 def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(leaves):
     cluster = holding()
     cluster.apply_steps(AddHolder(FILE, "other"), leaves)
