@@ -29,6 +29,8 @@ class UploadTarget(NamedTuple):
     #: Empty for an object store.
     address: str = ""
     must_fetch: bool = False
+    #: Lower is better. Among targets of one rank, the sender may prefer the fastest.
+    rank: tuple[bool, ...] = ()
 
 
 def get_store_node(state: State, job: Job) -> str:
@@ -76,7 +78,7 @@ def list_upload_targets(state: State, job: Job, output: Output) -> list[UploadTa
         must_fetch = source in voters and name not in voters
         if must_fetch or peer.address:
             targets.append(UploadTarget(name, peer.address, must_fetch))
-    return sorted(targets, key=rank_target)
+    return [target._replace(rank=rank_target(target)) for target in sorted(targets, key=rank_target)]
 
 
 def register_uploaded_copies(txn: Txn, job: Job, upload: OutputUpload) -> None:

@@ -86,7 +86,7 @@ class StorageSite:
         """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
         facts = PeerFacts(
-            cpu_slots=1,
+            cpu_slots=4,
             labels=(*labels, *([object_store.name] if object_store else [])),
             store_bytes=quota_bytes,
             feature_level=SUPPORTED_FEATURE_LEVEL,

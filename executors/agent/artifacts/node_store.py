@@ -9,6 +9,7 @@ from typing import ParamSpec, TypeVar
 
 from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.artifacts.copy_queue import CopyQueue
+from executors.agent.artifacts.upload_history import UploadHistory
 from executors.agent.options import AgentOptions
 from executors.agent.project_builds import ProjectBuildCache
 from executors.storage.fetch import ArtifactDownloader
@@ -36,6 +37,7 @@ class NodeStore:
     #: The caches of jobs, which also count towards the quota. None for an SSH host, which deletes its own caches.
     caches: JobCacheUsage | None = None
     copy_queue: CopyQueue = field(default_factory=CopyQueue)
+    upload_history: UploadHistory = field(default_factory=UploadHistory)
 
     async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await run_in_thread_pool(self.disk_pool, call, *args, **kwargs)

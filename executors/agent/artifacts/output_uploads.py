@@ -39,6 +39,8 @@ PERMANENT_WAIT_S, EPHEMERAL_WAIT_S = 30.0, 600.0
 #: A node that has been asked to fetch a file is given up when it has reported nothing for this long.
 FETCH_SILENCE_S = 15.0
 FETCH_POLL_S = 0.05
+#: The position of an upload to a bucket stands still while its buffered parts are sent. They get time for this rate.
+BUCKET_BUFFER_BYTES, MIN_BUCKET_BYTES_PER_S = 40 << 20, 250_000
 #: The time limit is checked after this many failed targets, since each can take a timeout.
 MAX_TARGETS_PER_ROUND = 3
 RETRY_BACKOFF = Backoff(0.2, 5.0)
@@ -66,21 +68,26 @@ class OutputUploader:
         #: The furthest position by (digest, target), so that an upload that keeps starting over does not advance.
         self._furthest_bytes: dict[tuple[str, str], int] = {}
         self._advanced_at_s = clock.boot_s()
+        self._max_wait_s = EPHEMERAL_WAIT_S if store.options.ephemeral else PERMANENT_WAIT_S
 
     async def upload_outputs(self, outputs: Sequence[Output]) -> None:
         """Return when the outputs have their copies, or need none. Raises UploadFailed after the time limit."""
-        is_ephemeral = self._store.options.ephemeral
-        max_wait_s = EPHEMERAL_WAIT_S if is_ephemeral else PERMANENT_WAIT_S
+        history = self._store.upload_history
+        # A lasting shortage must not cost every generation the whole wait.
+        tries_once = history.has_given_up and not self._store.options.ephemeral
         for pause_s in RETRY_BACKOFF.retry_delays():
             try:
                 await self._upload_each_output(outputs)
+                if self._irreplaceable:
+                    history.has_given_up = False
                 return
             except ReplicaError as error:
                 # The job cannot complete without the cluster either, and its targets may return with the cluster.
                 self._advanced_at_s = self._clock.boot_s()
                 log.info("event=report_waits job=%s retry_s=%.1f error=%s", self._job.job, pause_s, error)
             except (BlobError, OSError) as error:
-                if self._clock.boot_s() - self._advanced_at_s >= max_wait_s:
+                if tries_once or self._clock.boot_s() - self._advanced_at_s >= self._max_wait_s:
+                    history.has_given_up = True
                     raise UploadFailed(str(error)) from error
             self._start_reporting()
             await asyncio.sleep(pause_s)
@@ -94,7 +101,8 @@ class OutputUploader:
         self._is_reporting |= bool(self._irreplaceable)
         is_ephemeral = self._store.options.ephemeral
         awaited_outputs = outputs if is_ephemeral else self._irreplaceable
-        for output in awaited_outputs:
+        # A file that is too large for the targets must not hold back the smaller files.
+        for output in sorted(awaited_outputs, key=lambda output: output.size_bytes):
             if not await self._replica.read(partial(self._needs_copy, output)):
                 continue
             targets = await self._replica.read(partial(self._list_targets, output))
@@ -130,20 +138,41 @@ class OutputUploader:
         return target.must_fetch or transfers.is_address_usable(target.address)
 
     async def _upload_to_first_working_target(self, output: Output, targets: list[UploadTarget]) -> None:
-        backoff = self._store.transfers.backoff
-        targets.sort(key=lambda target: not target.must_fetch and backoff.remaining_backoff_s(target.name) > 0)
-        targets.sort(key=lambda target: self._failure_counts[target.name])
         errors = []
-        for target in targets[:MAX_TARGETS_PER_ROUND]:
+        for target in sorted(targets, key=self._rank_target)[:MAX_TARGETS_PER_ROUND]:
+            started_s = self._clock.boot_s()
             try:
                 await self._upload_and_report(output, target)
-                return
             except BlobError as error:
+                self._store.upload_history.record_attempt(target.name, self._clock.boot_s() - started_s, 0)
                 self._failure_counts[target.name] += 1
                 errors.append(str(error))
                 log.info("event=send_waits digest=%s target=%s error=%s", output.digest, target.name, error)
                 await self._report_progress(output, target, error=format_error_for_report(error))
+            else:
+                self._store.upload_history.record_attempt(
+                    target.name, self._clock.boot_s() - started_s, output.size_bytes
+                )
+                return
         raise UploadFailed(f"no other node or bucket accepted the upload: {'; '.join(errors)}")
+
+    def _rank_target(self, target: UploadTarget) -> tuple[int, bool, tuple[bool, ...], float]:
+        is_backing_off = not target.must_fetch and self._store.transfers.backoff.remaining_backoff_s(target.name) > 0
+        # The targets of games have no rank. They keep their order, which spreads the games over the storage nodes.
+        slowness = self._store.upload_history.get_slowness(target.name) if target.rank else 0.0
+        return self._failure_counts[target.name], is_backing_off, target.rank, slowness
+
+    def _raise_if_stalled(self, output: Output, target: UploadTarget, started_s: float) -> None:
+        """End an attempt that neither advances nor fails. A bucket's own timeouts are much longer."""
+        limit_s = self._max_wait_s
+        if target.name.startswith(STORE):
+            limit_s += min(output.size_bytes, BUCKET_BUFFER_BYTES) / MIN_BUCKET_BYTES_PER_S
+            if bytes_per_s := self._store.transfers.limiter.bytes_per_s:
+                limit_s += (
+                    output.size_bytes / bytes_per_s
+                )  # The upload first waits for the bandwidth of the whole file.
+        if self._clock.boot_s() - max(self._advanced_at_s, started_s) >= limit_s:
+            raise UploadFailed(f"the upload to {target.name} has not advanced for {limit_s:.0f} s")
 
     async def _upload_and_report(self, output: Output, target: UploadTarget) -> None:
         await self._report_start(output, target)
@@ -154,13 +183,16 @@ class OutputUploader:
         self._record_position(output, target, output.size_bytes)
 
     async def _send_while_reporting(self, output: Output, target: UploadTarget) -> None:
-        interval_s = self._store.options.storage_every_s
+        interval_s, started_s = self._store.options.storage_every_s, self._clock.boot_s()
         async with run_in_background(self._send_file(output, target)) as sending:
             while not await wait_for_task(sending, interval_s):
+                done_bytes = self._get_sent_bytes(output)
+                self._record_position(output, target, done_bytes)
+                self._raise_if_stalled(output, target, started_s)
                 with contextlib.suppress(ReplicaError):  # The upload does not depend on a leader.
                     if await self._replica.read(self._is_cancelled):
                         return
-                    await self._report_running_upload(output, target)
+                    await self._report_running_upload(output, target, done_bytes)
         await self._report_progress(output, target, is_stored=True)
 
     async def _send_file(self, output: Output, target: UploadTarget) -> None:
@@ -172,10 +204,11 @@ class OutputUploader:
         with self._store.transfers.active_uploads.track_upload(output.digest, target.name) as upload:
             await upload_to_bucket(self._store, record, upload)
 
-    async def _report_running_upload(self, output: Output, target: UploadTarget) -> None:
+    def _get_sent_bytes(self, output: Output) -> int:
         uploads = self._store.transfers.active_uploads
-        done_bytes = max((upload.done_bytes for upload in uploads if upload.digest == output.digest), default=0)
-        self._record_position(output, target, done_bytes)
+        return max((upload.done_bytes for upload in uploads if upload.digest == output.digest), default=0)
+
+    async def _report_running_upload(self, output: Output, target: UploadTarget, done_bytes: int) -> None:
         if not self._is_reporting:
             self._start_reporting()
             await self._report_start(output, target)
@@ -183,10 +216,11 @@ class OutputUploader:
 
     async def _wait_for_fetch(self, output: Output, target: UploadTarget) -> None:
         upload = await self._replica.read_linearizable(self._get_reported_upload)
-        reported_at_s = self._clock.boot_s()
+        started_s = reported_at_s = self._clock.boot_s()
         while upload and upload.must_fetch and not await self._replica.read(self._is_cancelled):
             if self._clock.boot_s() - reported_at_s >= FETCH_SILENCE_S:
                 raise UploadFailed(f"{target.name} has not reported its download for {FETCH_SILENCE_S:g} s")
+            self._raise_if_stalled(output, target, started_s)
             await asyncio.sleep(FETCH_POLL_S)
             previous, upload = upload, await self._replica.read(self._get_reported_upload)
             if upload and upload != previous:

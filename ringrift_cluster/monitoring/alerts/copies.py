@@ -131,19 +131,27 @@ def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
         yield from _find_single_machine_alerts(state, durability)
 
 
+def _is_second_copy_overdue(state: State, durability: Durability, row: Artifact) -> bool:
+    """A quick pipeline replaces its files before they are old, so a known obstacle counts at any age."""
+    nodes, bucket_count = durability.permanent_nodes, len(state.index.store_nodes)
+    if len(nodes) + bucket_count < 2:
+        return False
+    job = state.jobs.get(row.job)
+    if job is not None and job.output_upload and row.digest not in job.output_upload.copies:
+        return True
+    if sum(peer.joined_at_ms <= state.now_ms - COPY_MS for peer in nodes) + bucket_count < 2:
+        return False
+    has_second_machine = sum(peer.status in REACHABLE for peer in nodes) + bucket_count >= 2
+    return not has_second_machine or state.now_ms - row.created_at_ms >= (OUTPUT_COPY_MS if row.job else COPY_MS)
+
+
 def _find_single_machine_alerts(state: State, durability: Durability) -> Iterator[Alarm]:
     """Report the files from which training continues, if they depend on one of several permanent machines."""
     second_copies = SecondCopies(state)
-    files = []
-    for digest in sorted(second_copies.essential_digests):
-        row = state.artifacts[digest]
-        is_overdue = state.now_ms - row.created_at_ms >= (OUTPUT_COPY_MS if row.job else COPY_MS)
-        if row.holders and is_overdue and second_copies.lacks_second_copy(row):
-            files.append(row)
+    rows = map(state.artifacts.__getitem__, sorted(second_copies.essential_digests))
+    files = [row for row in rows if row.holders and second_copies.lacks_second_copy(row)]
+    files = [row for row in files if _is_second_copy_overdue(state, durability, row)]
     if not files:
-        return
-    settled_nodes = sum(peer.joined_at_ms <= state.now_ms - COPY_MS for peer in durability.permanent_nodes)
-    if settled_nodes + len(state.index.store_nodes) < 2:
         return
     file = next((row for row in files if state.index.champions.get(row.config) == row.digest), files[0])
     name = format_model_name(state, file.config, file.digest) if file.kind == "model" else file.digest[:12]

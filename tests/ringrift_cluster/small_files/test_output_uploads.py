@@ -11,6 +11,7 @@ import pytest
 
 from executors.agent.artifacts import output_uploads
 from executors.agent.artifacts.output_uploads import FETCH_SILENCE_S, PERMANENT_WAIT_S, OutputUploader
+from executors.agent.artifacts.upload_history import SLOW_ATTEMPT_S
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from executors.storage.fetch import ObjectStore
@@ -40,13 +41,15 @@ def retry_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
 class EndedJob:
     """A job whose outputs are in its node's store. Their upload starts immediately."""
 
-    def __init__(self, node: StorageNode, kinds: tuple[str, ...] = ("model", TRAINING_STATE, "games")) -> None:
+    def __init__(
+        self, node: StorageNode, kinds: tuple[str, ...] = ("model", TRAINING_STATE, "games"), work: str = "w"
+    ) -> None:
         self.cluster = cluster = node.site.cluster
         self.clock = ManualClock()
-        cluster.apply_commands(define_template(), AddWork("w", "task", CONFIG, template=TEMPLATE))
-        self.job = cluster.place_work("w", node.name)
+        cluster.apply_commands(define_template(), AddWork(work, "task", CONFIG, template=TEMPLATE))
+        self.job = cluster.place_work(work, node.name)
         self.outputs = tuple(Output(kind, node.blobs.add(kind.encode()), len(kind), kind) for kind in kinds)
-        (assignment,) = queries.node_job_assignments(cluster.state, node.name)
+        assignment = queries.Assignment(self.job, cluster.work(work), None, (), 0)
         uploader = OutputUploader(node.store, node.replica_client, self.clock, assignment)
         self.uploading = asyncio.create_task(uploader.upload_outputs(self.outputs))
 
@@ -129,6 +132,47 @@ async def test_a_silent_follower_is_replaced_by_the_next(site: StorageSite) -> N
         await job.wait_for_attempts(1)
         job.clock.advance(FETCH_SILENCE_S)
         assert await job.complete() == [("working",), ("working",), ()]
+
+
+async def test_a_bucket_that_hangs_is_given_up_and_then_avoided(site: StorageSite) -> None:
+    async def hang(*_: object) -> None:
+        await asyncio.Event().wait()
+
+    bucket = AsyncMock(ObjectStore, put=AsyncMock(side_effect=hang))
+    bucket.name = BUCKET
+    trainer = site.node("trainer", role="voter", object_store=bucket)
+    async with run_storage_maintenance(site.node("follower")):
+        job = EndedJob(trainer, ("model",))
+        await wait_until_async(lambda: bucket.put.call_count)
+        job.clock.advance(PERMANENT_WAIT_S + 1)
+        assert await job.complete() == [("follower",)]
+        assert await EndedJob(trainer, (TRAINING_STATE,), "next").complete() == [("follower",)]
+    assert bucket.put.call_count == 1
+
+
+async def test_the_next_file_avoids_a_slow_follower(site: StorageSite) -> None:
+    followers = site.node("first"), site.node("second")
+    job = EndedJob(site.node("trainer", role="voter"))
+    await job.wait_for_attempts(1)
+    job.clock.advance(SLOW_ATTEMPT_S)
+    async with run_storage_maintenance(*followers):
+        assert await job.complete() == [("first",), ("second",), ()]
+
+
+async def test_after_a_vain_wait_jobs_try_only_once_until_an_upload_succeeds(site: StorageSite) -> None:
+    voter, trainer = site.node("voter", role="voter", quota_bytes=1), site.node("trainer")
+    for name, wait_s in (("waits", PERMANENT_WAIT_S), ("tries-once", 0)):
+        job = EndedJob(trainer, work=name)
+        job.clock.advance(wait_s)
+        with pytest.raises(UploadFailed):
+            await job.uploading
+    voter.blobs.quota_bytes = 0
+    await EndedJob(trainer, ("model",), "succeeds").complete()
+    voter.blobs.quota_bytes = 1
+    job = EndedJob(trainer, (TRAINING_STATE,), "waits-again")
+    await job.wait_for_attempts(2)
+    voter.blobs.quota_bytes = 0
+    assert await job.complete() == [("voter",)]
 
 
 async def test_the_time_without_a_cluster_does_not_count(site: StorageSite) -> None:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from executors.agent.artifacts.output_uploads import OutputUploader
+from executors.agent.artifacts.upload_history import UploadHistory
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts.result_copies import UploadTarget
 from statemachine.commands.jobs import ReportOutputUpload
@@ -41,6 +42,7 @@ class SimulatedUploader(OutputUploader):
         store: Any = SimpleNamespace(
             options=SimpleNamespace(ephemeral=machine.is_ephemeral),
             transfers=SimpleNamespace(backoff=backoff, is_address_usable=bool),
+            upload_history=UploadHistory(),
         )
         replica: Any = AgentReplica(world)
         clock: Any = SimpleNamespace(boot_s=lambda: world.now_ms / 1_000)

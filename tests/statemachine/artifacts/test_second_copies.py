@@ -11,6 +11,7 @@ from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.artifacts.shortfall import measure_shortfall
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReleaseHolder, ReportCorruptCopy
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
+from statemachine.commands.jobs import StartOutputUpload
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
@@ -66,6 +67,20 @@ def test_losing_any_machine_loses_no_model_state_or_code(lost_node):
     cluster.apply_steps(LeavePeer(lost_node, 1))
     make_planned_copies(cluster)
     assert all({*"abc"} - {lost_node} <= set(row.holders) for row in cluster.state.artifacts.values())
+
+
+@pytest.mark.parametrize("obstacle", ["the job gave up", "the other machine is down", ""])
+def test_a_known_obstacle_is_reported_however_new_the_model_is(obstacle):
+    cluster = given(steps.define_template(), steps.define_game_config(), join_voter("a"), join_node("b"))
+    if obstacle != "the job gave up":
+        cluster.advance_time(COPY_MS, beating="a" if obstacle else "ab")
+    cluster.apply_steps(steps.add_work("w", "initial"), steps.assign_work("w", "a"))
+    if obstacle == "the job gave up":
+        cluster.apply_steps(StartOutputUpload("w.1", cluster.job("w").fence, FORMER, 1_000, "b"))
+    cluster.apply_steps(steps.complete_job("w", outputs=(steps.model_file("0"),)))
+    assert count_alerted_files(cluster) == bool(obstacle)
+    cluster.apply_steps(join_node("c"), AddHolder(FORMER, "c"))
+    assert count_alerted_files(cluster) == 0
 
 
 def test_a_follower_releases_only_the_files_that_training_does_not_need():
