@@ -110,6 +110,14 @@ class JobOutput:
         for read_end in select.select(list(self._streams_by_read_end), [], [], duration_s)[0]:
             self._copy_from_pipe(read_end)
 
+    def append_note(self, line: str) -> None:
+        """Add a short line to stderr. Call this after the job's processes have been killed."""
+        self._copy_buffered_output()  # A write to a full pipe would block.
+        try:
+            os.write(self.write_ends["stderr"], f"\n{line}\n".encode())
+        except OSError:
+            return  # The disk is full.
+
     def close(self) -> None:
         """Store the output that is left in the pipes. Call this after the job's processes have been killed."""
         self._copy_buffered_output()

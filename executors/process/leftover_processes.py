@@ -25,6 +25,8 @@ LSOF_TIMEOUT_S = 5.0
 #: From <linux/sched.h>: the process has not called exec since it was forked.
 PF_FORKNOEXEC = 0x40
 SHELLS = frozenset({"bash", "dash", "ksh", "sh", "zsh"})
+#: The kernel functions in which a thread waits for data from a pipe or for a TCP connection.
+INPUT_WAIT_CHANNELS = frozenset({b"pipe_read", b"anon_pipe_read", b"inet_csk_accept"})
 
 
 class LeftoverProcess:
@@ -33,6 +35,10 @@ class LeftoverProcess:
         self.parent_pid = 0
         self.name = ""
         self.arguments: list[str] = []
+        #: Includes the children that have exited, except on macOS.
+        self.cpu_s = 0.0
+        #: Runnable or waiting for the disk. A process whose state is unknown counts as running.
+        self.is_running = True
         self.is_starting = False
         self.is_subshell = False
         self.written_paths: set[str] = set()
@@ -63,6 +69,18 @@ def list_leftover_processes(group: int, guard_pid: int) -> list[LeftoverProcess]
     return processes
 
 
+def is_waiting_for_input(pid: int) -> bool:
+    """Return whether every thread of a process is known to wait for another process, and not for a timer."""
+    try:
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with open(f"/proc/{pid}/task/{thread}/wchan", "rb") as file:
+                if file.read() not in INPUT_WAIT_CHANNELS:
+                    return False
+    except OSError:
+        return False
+    return True
+
+
 def _read_process(pid: int) -> LeftoverProcess:
     with open(f"/proc/{pid}/stat", "rb") as file:
         head, _, tail = file.read().rpartition(b")")
@@ -72,8 +90,11 @@ def _read_process(pid: int) -> LeftoverProcess:
     process = LeftoverProcess(pid)
     process.name = head.partition(b"(")[2].decode(errors="replace")
     process.parent_pid = int(fields[1])
-    cpu_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    process.is_starting = fields[0] in (b"R", b"D") and cpu_s < START_UP_CPU_S
+    ticks_per_second = os.sysconf("SC_CLK_TCK")
+    own_cpu_s = (int(fields[11]) + int(fields[12])) / ticks_per_second
+    process.cpu_s = own_cpu_s + (int(fields[13]) + int(fields[14])) / ticks_per_second
+    process.is_running = fields[0] in (b"R", b"D")
+    process.is_starting = process.is_running and own_cpu_s < START_UP_CPU_S
     executable_name = os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]
     process.is_subshell = executable_name in SHELLS and bool(int(fields[6]) & PF_FORKNOEXEC)
     for descriptor in os.listdir(f"/proc/{pid}/fd"):
@@ -96,16 +117,36 @@ def _read_process(pid: int) -> LeftoverProcess:
 def _list_with_lsof(group: int) -> list[LeftoverProcess]:
     if not job_processes.signal_process_group(group, 0):
         return []
+    processes = parse_lsof_listing(_run_listing_command(["lsof", "-nPw", "-g", str(group), "-F", "pRcfatdin"]))
+    if processes:
+        pids = ",".join(str(process.pid) for process in processes)
+        add_ps_listing(processes, _run_listing_command(["ps", "-o", "pid,state,time", "-p", pids]))
+    return processes
+
+
+def _run_listing_command(argv: list[str]) -> str:
     import subprocess  # Imported lazily, because few jobs leave processes behind.
 
-    argv = ["lsof", "-nPw", "-g", str(group), "-F", "pRcfatdin"]
     # In other locales, lsof escapes the non-ASCII characters of a path.
-    env = {"PATH": "/usr/sbin:/usr/bin", "LC_ALL": "en_US.UTF-8"}
+    env = {"PATH": "/usr/sbin:/usr/bin:/bin", "LC_ALL": "en_US.UTF-8"}
     try:
         listing = subprocess.run(argv, env=env, capture_output=True, timeout=LSOF_TIMEOUT_S, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):
-        return []
-    return parse_lsof_listing(listing.decode(errors="replace"))
+        return ""
+    return listing.decode(errors="replace")
+
+
+def add_ps_listing(processes: list[LeftoverProcess], listing: str) -> None:
+    """Set the state and the CPU time of processes from the output of `ps -o pid,state,time`."""
+    processes_by_pid = {str(process.pid): process for process in processes}
+    for line in listing.splitlines():
+        try:
+            pid, state, cpu_time = line.split()
+            process = processes_by_pid[pid]
+            process.cpu_s = sum(float(part) * 60**power for power, part in enumerate(reversed(cpu_time.split(":"))))
+        except (KeyError, ValueError):
+            continue  # The header, or an unknown format.
+        process.is_running = state[0] in "RDU"
 
 
 def parse_lsof_listing(listing: str) -> list[LeftoverProcess]:

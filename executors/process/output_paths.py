@@ -18,6 +18,8 @@ else:
 
 #: A file with such an extension is about to be renamed.
 TEMPORARY_EXTENSIONS = ("tmp", "part", "partial")
+#: An output of any other kind may be data for a later stage.
+AUXILIARY_KINDS = ("log", "logs", "report", "reports")
 
 
 class OutputPaths:
@@ -40,15 +42,22 @@ class OutputPaths:
         stem, _, extension = relative_path.rpartition(".")
         if extension in TEMPORARY_EXTENSIONS and self.is_output(stem):
             return True
+        kind = self.find_kind(relative_path)
+        return kind is not None and not is_auxiliary(relative_path, kind)
+
+    def find_kind(self, relative_path: str) -> str | None:
+        """Return the kind of the output to which a file belongs, or None if the file is not published."""
         for pattern in self.patterns:
             glob_parts = os.path.normpath(pattern["glob"]).split("/")
             if _matches_glob(relative_path.split("/"), glob_parts, pattern["is_directory"]):
-                return not is_log(relative_path, pattern["kind"])
-        return False
+                return str(pattern["kind"])
+        return None
 
     def may_be_published_later(self, relative_path: str) -> bool:
         """Return whether a result command, which runs after the shim, could list a file that must be complete."""
-        return self._has_result_command and relative_path.startswith("out/") and not is_log(relative_path)
+        if not (self._has_result_command and relative_path.startswith("out/")):
+            return False
+        return not is_auxiliary(relative_path, self.find_kind(relative_path) or "")
 
     def find_missing_output(self) -> str:
         """Return the pattern of a required output that does not exist, or ""."""
@@ -63,9 +72,9 @@ class OutputPaths:
         return ""
 
 
-def is_log(path: str, kind: str = "") -> bool:
-    """A log is useful without its end, and daemons often keep a log open."""
-    return kind in ("log", "logs") or (path.endswith(".log") and kind != "games")
+def is_auxiliary(path: str, kind: str) -> bool:
+    """A log or a report is useful without its end, and daemons and monitors often keep such a file open."""
+    return kind in AUXILIARY_KINDS or (path.endswith(".log") and kind != "games")
 
 
 def _list_result_patterns(result: dict[str, Any]) -> list[dict[str, Any]]:

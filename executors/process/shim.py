@@ -74,6 +74,8 @@ else:
 
 #: Maximum sleep time. Timers pause while the machine is suspended, but the boot-time clock keeps running.
 MAX_SLEEP_S = 1.0
+#: The time in which the filters of an output can finish after the idle processes that fed them have been killed.
+FLUSH_S = 5.0
 #: Exit code for a command that could not be started, as in shells.
 NOT_STARTED = 127
 
@@ -170,6 +172,7 @@ class ExitCleanup:
         self._guard = guard
         self._output = output
         self.killed_writers: list[dict[str, Any]] = []
+        self.log_notes: list[str] = []
         #: `kill` or `lease`, if that cause ended the wait for the writers of outputs.
         self.interruption = ""
 
@@ -200,21 +203,25 @@ class ExitCleanup:
         may_have_result = code in result_codes or (is_stopping and code > 0)
         grace_s = max(self._order["grace_s"], output_filters.MAX_WAIT_S)
         deadline_s = min(boot_clock.seconds_since_boot() + grace_s, kill_at_s)
-        writers = output_writers.OutputWriters(self._job_dir, self._order, pid, is_stopping)
+        writers = output_writers.OutputWriters(self._job_dir, self._order, pid, is_stopping, grace_s)
         if may_have_result:
-            self._wait_for_writers(writers, deadline_s)
+            self._wait_for_writers(writers, deadline_s, kill_at_s)
         if is_stopping or self.interruption:
             return
         output_filters.wait_for_filters(self._output, self._guard.pid)
         if may_have_result:
-            self._wait_for_writers(writers, deadline_s)  # A filter may have opened an output in the meantime.
+            # A filter may have opened an output in the meantime.
+            self._wait_for_writers(writers, deadline_s, kill_at_s)
 
-    def _wait_for_writers(self, writers: output_writers.OutputWriters, deadline_s: float) -> None:
+    def _wait_for_writers(self, writers: output_writers.OutputWriters, deadline_s: float, kill_at_s: float) -> None:
         """A request for a graceful stop changes nothing here, because its grace period would end later."""
         lease_ends_at_s = float("inf")
         while writers.should_wait(self._guard.pid) and not self.interruption:
             now_s = boot_clock.seconds_since_boot()
             lease_ends_at_s = shim_files.read_lease(self._job_dir, lease_ends_at_s)
+            if (now_s >= deadline_s or writers.are_writers_blocked()) and writers.kill_idle_writers():
+                deadline_s = min(max(deadline_s, now_s + FLUSH_S), kill_at_s)
+                continue
             if now_s >= deadline_s:
                 break
             if now_s >= lease_ends_at_s - self._order["margin_s"]:
@@ -225,6 +232,8 @@ class ExitCleanup:
                 self._guard.restart_if_killed()
                 self._output.copy_for(output_writers.POLL_S)  # The exit of `lsof` also wakes the shim.
         self.killed_writers += [writer for writer in writers.unfinished if writer not in self.killed_writers]
+        writers.record_auxiliary_holders()
+        self.log_notes = writers.describe_killed_holders()
 
 
 def main(job_dir: str) -> int:
@@ -276,6 +285,8 @@ def main(job_dir: str) -> int:
         job_processes.kill_adopted_processes(boot_clock.seconds_since_boot() + job_processes.KILL_TIMEOUT_S, guard.pid)
         if not job_processes.kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
+        for note in cleanup.log_notes:
+            output.append_note(note)
         output.close()
         record["had_pipes"] = bool(output.pipe_names)
         record["after_stop"] = output.measure_output_after_stop()

@@ -95,7 +95,7 @@ def _describe_incomplete_output(
             if link.is_symlink():
                 return describe_linked_output(output.path, str(link.readlink()))
             path = folder.find_output_path(output.path)
-            if path is not None and (problem := describe_damaged_file(path)):
+            if path is not None and (problem := describe_damaged_file(path, output.kind)):
                 return problem
         except OSError:
             continue  # The step that stores the file reports this error.

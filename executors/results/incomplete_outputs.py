@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
 from executors.game_records.counting import RecordCountError, read_content
-from executors.process.output_paths import is_log
+from executors.process.output_paths import is_auxiliary
 from executors.process.shim_client import ExitRecord
 from executors.results.result_format import ResultOutput
 from executors.storage.compression import detect_file_compression
@@ -17,8 +17,10 @@ _STREAM_SUFFIXES = (".gz", ".gzip", ".tgz", ".xz", ".txz", ".bz2", ".tbz2", ".zs
 _ZIP_SUFFIXES = (".zip", ".npz")
 
 
-def describe_damaged_file(path: Path) -> str:
+def describe_damaged_file(path: Path, kind: str) -> str:
     """Return an error message if a file is compressed and incomplete, or "". Blocks. Raises OSError."""
+    if is_auxiliary(path.name, kind):
+        return ""
     suffix = path.suffix.lower()
     if suffix not in (*_STREAM_SUFFIXES, *_ZIP_SUFFIXES) or not path.is_file():
         return ""
@@ -38,7 +40,9 @@ def describe_damaged_file(path: Path) -> str:
 
 def describe_killed_writer(ended: ExitRecord, outputs: Iterable[ResultOutput]) -> str:
     """Return an error message if the shim killed a writer of a declared output or of one of `outputs`, or ""."""
-    published_paths = [PurePosixPath("out", output.path) for output in outputs if not is_log(output.path, output.kind)]
+    published_paths = [
+        PurePosixPath("out", output.path) for output in outputs if not is_auxiliary(output.path, output.kind)
+    ]
     for writer in ended.killed_writers:
         path = PurePosixPath(writer.path)
         if writer.is_declared or any(map(path.is_relative_to, published_paths)):

@@ -139,7 +139,7 @@ def _collect_files_as_outputs(
                 continue  # The stopped program left this file incomplete. Other files may be complete.
         elif not rule.directory and path.stat().st_size == 0:
             continue
-        elif problem := describe_damaged_file(path):
+        elif problem := describe_damaged_file(path, rule.kind):
             if completed:
                 raise NoUsableResult(problem)
             continue

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,7 +14,8 @@ import pytest
 from executors.jobs.declared_outputs import list_output_patterns
 from executors.jobs.job_dir import JobDir
 from executors.process import control as process_control
-from executors.process.leftover_processes import parse_lsof_listing
+from executors.process.leftover_processes import LeftoverProcess, add_ps_listing, parse_lsof_listing
+from executors.process.writer_activity import WriterActivity
 from executors.results.finished_jobs import determine_job_outcome
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.process.shims import BOOT_ID, ShimJob, run_under_shim
@@ -22,12 +24,18 @@ from tests.executors.results.outcomes import work
 
 pytestmark = pytest.mark.system
 
-RULES = (OutputRule("**/games*", "games", "lines", "games"), OutputRule("*.log", "report", optional=True))
+RULES = (
+    OutputRule("**/games*", "games", "lines", "games"),
+    OutputRule("*.log", "text", optional=True),
+    OutputRule("report*", "report", optional=True),
+    OutputRule("*.log.gz", "log", optional=True),
+)
 TEMPLATE = Template(("p",), outputs=(*RULES, OutputRule("net", "model", optional=True, directory=True)))
 #: Outlasts the second that the filter of a log gets.
 SLOW = "sleep 1.2"
 #: Start a process that keeps the redirections of this command, and wait until it runs.
 HANG = "{ (touch up; exec sleep 600) & until [ -e up ]; do sleep 0.01; done; }"
+COMPUTE = HANG.replace("sleep 600", "sh -c 'while :; do :; done'")
 RESULT = '{"outputs": [{"path": "data", "kind": "games"}]}'
 WITHOUT_PROC = """
 import os, sys
@@ -53,8 +61,8 @@ def run_script(folder: JobDir, script: str, **fields: object) -> Iterator[ShimJo
         yield job
 
 
-def count_games(folder: JobDir, script: str) -> int:
-    with run_script(folder, script) as job:
+def count_games(folder: JobDir, script: str, **fields: object) -> int:
+    with run_script(folder, script, **fields) as job:
         assert job.wait_for_exit().killed_writers == ()
     return determine_job_outcome(folder, work(), TEMPLATE, "", bytes).counts["games"]
 
@@ -83,12 +91,53 @@ def test_a_writer_finishes_its_output(folder: JobDir, script: str) -> None:
         f"{HANG} > out/server.log",
         f"{HANG} 3< out/games",
         f"exec > >(tee out/job.log); {HANG}",
+        "(while :; do date; sleep 0.1; done) > out/report.csv &",
+        "(while :; do date; sleep 300; done) > out/report.csv & trap 'kill $!' EXIT",
+        f"exec > out/report 2>&1; {HANG}",
+        f"exec > >(tee out/report) 2>&1; {HANG}",
+        "seq 999 | gzip | head -c 99 > out/job.log.gz",
         "true | sleep 600 &",
         "setsid yes > /dev/null &",
     ],
 )
 def test_a_daemon_does_not_get_the_grace_period(folder: JobDir, daemon: str) -> None:
     assert count_games(folder, f"seq 9 > out/games; {daemon}") == 9
+
+
+@pytest.mark.parametrize(
+    ("script", "path"),
+    [
+        (f"exec 3> out/games; {HANG}; seq 9 >&3", "out/games"),
+        ("exec > out/games 2>&1; true | sleep 600 > /dev/null & seq 9", "out/games"),
+        (f"exec > >(exec gzip > out/games.gz); {HANG}; seq 9", "out/games.gz"),
+        (f"seq 9 > out/games; {HANG} > out/data", "out/data"),
+        (f"seq 9 > out/games; {COMPUTE} > out/report", "out/report"),
+    ],
+    ids=["worker", "engine", "buffering filter", "result command", "monitor"],
+)
+def test_a_killed_holder_is_only_logged(folder: JobDir, script: str, path: str) -> None:
+    assert count_games(folder, script, grace_s=4.0, result=("r",)) == 9
+    assert path in (folder.path / "stderr.log").read_text()
+
+
+def test_a_worker_that_blocks_on_a_pipe_does_not_get_the_grace_period(folder: JobDir) -> None:
+    program = "import os; os.fork() or os.read(os.pipe()[0], 1)"
+    assert count_games(folder, f"exec > out/games; seq 9; {sys.executable} -c '{program}'", grace_s=100.0) == 9
+
+
+@pytest.mark.parametrize(
+    ("state", "content", "is_active"),
+    [("S 0:59.90", "", False), ("S 1:01.00", "", True), ("U 0:59.50", "", True), ("S 0:59.50", "game", True)],
+    ids=["timers", "computes", "waits for the disk", "writes"],
+)
+def test_activity_within_a_minute(tmp_path: Path, state: str, content: str, is_active: bool) -> None:
+    processes = [LeftoverProcess(7)]
+    add_ps_listing(processes, "PID STAT TIME\n7 R+ 0:59.50")
+    with (tmp_path / "games").open("w") as file:
+        activity = WriterActivity(processes, {file.name}, 0.0)
+        file.write(content)
+    add_ps_listing(processes, f"7 {state}")
+    assert activity.observe_activity(processes, {file.name}, 60.0) == is_active
 
 
 def test_a_failed_program_does_not_wait_for_its_writers(folder: JobDir) -> None:
@@ -99,12 +148,13 @@ def test_a_failed_program_does_not_wait_for_its_writers(folder: JobDir) -> None:
 @pytest.mark.parametrize(
     ("script", "path"),
     [
-        (f"{HANG} >> out/games", "out/games"),
-        (f"mkdir out/net; {HANG} > out/net/weights", "out/net/weights"),
-        (f"echo '{RESULT}' > result.json; {HANG} > out/data", "out/data"),
-        (f"{HANG} > out/data", "out/data"),
+        (f"{COMPUTE} >> out/games", "out/games"),
+        (f"mkdir out/net; {COMPUTE} > out/net/weights", "out/net/weights"),
+        (f"echo '{RESULT}' > result.json; {COMPUTE} > out/data", "out/data"),
+        (f"{COMPUTE} > out/data", "out/data"),
+        ("exec >> out/games; (sleep 600; seq 5) &", "out/games"),
     ],
-    ids=["file", "directory", "result.json", "result command"],
+    ids=["file", "directory", "result.json", "result command", "sleeping subshell"],
 )
 def test_a_killed_writer_fails_the_job(folder: JobDir, script: str, path: str) -> None:
     with run_script(folder, f"seq 9 | tee out/games > out/data; {script}", grace_s=0.0, result=("r",)) as job:
