@@ -19,19 +19,15 @@ if TYPE_CHECKING:
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import job_output, short_tmpdir, stop_signals
+    from executors.process import job_output, linked_inputs, short_tmpdir, stop_signals
 else:
     import job_output
+    import linked_inputs
     import short_tmpdir
     import stop_signals
 
 #: Environment variable that passes the job's secrets to the shim as JSON, so that they are never written to disk.
 SECRETS = "RINGRIFT_PROGRAM_ENV"
-#: This file exists in a job directory whose inputs include hard links to stored files.
-LINKED_INPUTS_FILE = "linked-inputs"
-_CAPABILITY_VERSION_3 = 0x20080522
-_CAP_DAC_OVERRIDE = 1
-_PR_SET_NO_NEW_PRIVS = 38
 
 
 def exec_program(order: dict[str, Any], argv: list[str]) -> None:
@@ -53,43 +49,14 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
         except (OSError, ValueError):
             pass  # The hard limit has been lowered, so the job keeps the inherited limit.
     clear_oom_protection()
-    job_dir = order["env"].get("RINGRIFT_JOB_DIR")
-    if (
-        job_dir
-        and sys.platform == "linux"
-        and os.geteuid() == 0
-        and os.access(f"{job_dir}/{LINKED_INPUTS_FILE}", os.F_OK)
-    ):
-        enforce_file_modes_for_root()
+    if job_dir := order["env"].get("RINGRIFT_JOB_DIR"):
+        linked_inputs.protect_linked_inputs(job_dir)
     os.chdir(order["cwd"])
     require_shebang_interpreter(argv[0], order["env"])
     env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     if "grace_s" in order:
         env = stop_signals.add_torchrun_variables(env, order["grace_s"], order.get("stop_target", "group"))
     os.execvpe(argv[0], argv, env)  # noqa: S606
-
-
-def enforce_file_modes_for_root() -> None:
-    """Take the ability to write to read-only files from this process and its descendants. Raises OSError.
-
-    Linux only. Unlike a change of the capability bounding set, this needs no privilege.
-    """
-    import ctypes  # Imported lazily, because few jobs need it.
-
-    libc = ctypes.CDLL(None, use_errno=True)
-
-    def require_success(result: int) -> None:
-        if result != 0:
-            raise OSError(ctypes.get_errno(), "cannot make the inputs read-only; free up disk space for copies of them")
-
-    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
-    capability_sets = (ctypes.c_uint32 * 6)()
-    require_success(libc.capget(header, capability_sets))
-    for index in range(3):  # The lower halves of the effective, permitted and inheritable sets.
-        capability_sets[index] &= ~(1 << _CAP_DAC_OVERRIDE)
-    require_success(libc.capset(header, capability_sets))
-    # Without this, root would regain the capability with the next exec.
-    require_success(libc.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))))
 
 
 def shorten_tmpdir(order: dict[str, Any], job_dir: str) -> short_tmpdir.ShortTmpdir:

@@ -75,6 +75,8 @@ class DiskReservations:
         self._compute_threshold_bytes = compute_threshold_bytes
         self.protected_bytes = protected_bytes
         self._clock_s = clock_s
+        #: Returns the bytes that starting jobs have yet to write to their working copies.
+        self.measure_working_copy_bytes: Callable[[], int] = lambda: 0
         #: Changed only by atomic operations, so that an event loop never waits for the lock.
         self._reservations: set[Reservation] = set()
         #: Held while a reservation grows or a partial file is deleted.
@@ -136,7 +138,7 @@ class DiskReservations:
         return shutil.disk_usage(self._partial_dir).free - promised_bytes
 
     def _measure_promised_bytes(self, except_for: Path | None, *, only_results: bool = False) -> int:
-        return sum(
+        return self.measure_working_copy_bytes() + sum(
             _measure_unwritten_bytes(other.path, other.size_bytes)
             for other in self._list_reservations()
             if other.path != except_for and (other.is_result or not only_results)

@@ -85,7 +85,10 @@ class BlobStore:
         self.partial = root / "partial"
         self.partial.mkdir(parents=True, exist_ok=True)
         self.reservations = DiskReservations(self.partial, compute_threshold_bytes, protected_bytes)
-        self.working_copies = WorkingCopies(root / WORKING_COPIES_DIR, self._measure_room_for_working_copies)
+        self.working_copies = WorkingCopies(
+            root / WORKING_COPIES_DIR, self._measure_room_for_working_copies, self._measure_unprotected_bytes
+        )
+        self.reservations.measure_working_copy_bytes = self.working_copies.measure_reserved_bytes
         self.integrity = StoreIntegrity(self.quarantine)
         #: Tries to free the disk space for a partial file of a given size. Set while the storage service runs.
         self.free_space_for_file: Callable[[Path, int], Awaitable[None]] | None = None
@@ -118,8 +121,17 @@ class BlobStore:
         self._once_listed: set[str] = set()
 
     def _measure_room_for_working_copies(self) -> int:
+        min_free_bytes = self.reservations.measure_min_free_bytes()
         # Leave a margin, so that the job's first output does not make the disk low.
-        return self.reservations.measure_room_bytes() - self.reservations.measure_min_free_bytes() // 4
+        return self._measure_free_bytes_after_transfers() - min_free_bytes - min_free_bytes // 4
+
+    def _measure_unprotected_bytes(self) -> int:
+        # Leave the protected space twice, because jobs write their outputs without a reservation.
+        return self._measure_free_bytes_after_transfers() - 2 * self.reservations.protected_bytes
+
+    def _measure_free_bytes_after_transfers(self) -> int:
+        unreserved_bytes = self.reservations.measure_room_bytes() + self.reservations.measure_min_free_bytes()
+        return unreserved_bytes + self.working_copies.measure_reserved_bytes()
 
     async def run_in_thread(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a blocking call on the store's threads."""

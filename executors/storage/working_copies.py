@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from threading import Lock
 from typing import NamedTuple
@@ -70,16 +70,32 @@ def _is_reusable(copy: _Copy) -> bool:
 class WorkingCopies:
     """The working copies of one store. Thread-safe. All methods block on disk I/O."""
 
-    def __init__(self, directory: Path, measure_room_bytes: Callable[[], int]) -> None:
-        """Start without copies. `measure_room_bytes` returns the disk space that further copies may take."""
+    def __init__(
+        self,
+        directory: Path,
+        measure_room_bytes: Callable[[], int],
+        measure_max_room_bytes: Callable[[], int] | None = None,
+    ) -> None:
+        """Start without copies.
+
+        `measure_room_bytes` returns the disk space that copies can take without making the disk low, and
+        `measure_max_room_bytes` the space that no copy may exceed. This class subtracts its own reservations from both.
+        """
         self._own_dir = directory / uuid.uuid4().hex
         self.measure_room_bytes = measure_room_bytes
+        self._measure_max_room_bytes = measure_max_room_bytes or measure_room_bytes
         #: The total size of the idle copies.
         self.idle_bytes = 0
         #: By source, least recently used first.
         self._idle_copies: dict[Path, _Copy] = {}
         self._copies_by_job_dir: dict[Path, list[_Copy]] = {}
+        #: The stored files that each job has copied or is about to copy.
+        self._sources_by_job_dir: dict[Path, set[Path]] = {}
+        #: By job directory: the file that is being written, and the bytes reserved for that file and the next ones.
+        self._reservations: dict[Path, tuple[Path, int]] = {}
         self._lock = Lock()
+        #: Held from measuring the room until reserving it.
+        self._reservation_lock = Lock()
 
     def take_idle_copy(self, source: Path, target: Path) -> bool:
         """Move the idle copy of `source` to `target`. Return False if no unchanged copy is idle."""
@@ -105,6 +121,7 @@ class WorkingCopies:
                     copies.append(_Copy(source, source.stat().st_ino, path, state, aliases.get(path, ())))
         with self._lock:
             self._copies_by_job_dir[job_dir] = copies
+            self._sources_by_job_dir[job_dir] = set(sources_by_copy.values())
 
     def list_sources_in_use(self) -> set[Path]:
         """Return the stored files of which a job has a copy."""
@@ -115,6 +132,7 @@ class WorkingCopies:
         """Move the unchanged copies out of the directory of a job whose processes have exited."""
         # Holding the lock throughout makes the next job wait for these copies instead of making its own.
         with self._lock:
+            self._sources_by_job_dir.pop(job_dir, None)
             for copy in self._copies_by_job_dir.pop(job_dir, ()):
                 if copy.source not in self._idle_copies and _is_reusable(copy):
                     with contextlib.suppress(OSError):  # The copy is then deleted with the job directory.
@@ -136,14 +154,56 @@ class WorkingCopies:
                 self.idle_bytes -= copy.state.size_bytes
             return copy
 
-    def make_room(self, size_bytes: int) -> bool:
+    def announce_copies(self, job_dir: Path, sources: Collection[Path]) -> int:
+        """Record that a job is about to copy `sources`. Return the total size of other jobs' copies of these files."""
+        sizes = {source: source.stat().st_size for source in sources}
+        with self._lock:
+            self._sources_by_job_dir.setdefault(job_dir, set()).update(sources)
+            other_jobs = (copied for other_dir, copied in self._sources_by_job_dir.items() if other_dir != job_dir)
+            return sum(sizes[source] for copied in other_jobs for source in copied.intersection(sizes))
+
+    def reserve_room(
+        self, job_dir: Path, target: Path, size_bytes: int, *, spare_bytes: int, may_cross_threshold: bool
+    ) -> bool:
+        """Replace a job's reservation with `size_bytes` for `target` and the next files. Return whether they fit.
+
+        A further `spare_bytes` must fit too, but are not reserved.
+        """
+        with self._reservation_lock:
+            self.release_room(job_dir)
+            has_room = self.make_room(size_bytes + spare_bytes, may_cross_threshold=may_cross_threshold)
+            if has_room:
+                self._reservations[job_dir] = (target, size_bytes)
+            return has_room
+
+    def release_room(self, job_dir: Path) -> None:
+        self._reservations.pop(job_dir, None)
+
+    def measure_reserved_bytes(self) -> int:
+        """Return the reserved bytes that have not been written yet."""
+        reserved_bytes = 0
+        for target, size_bytes in self._reservations.copy().values():
+            reserved_bytes += size_bytes
+            with contextlib.suppress(FileNotFoundError):
+                reserved_bytes -= target.stat().st_size
+        return reserved_bytes
+
+    def make_room(self, size_bytes: int, *, may_cross_threshold: bool = False) -> bool:
         """Delete idle copies until new copies of `size_bytes` fit. Return whether they fit."""
-        if size_bytes <= self.measure_room_bytes():
+        if size_bytes <= self._measure_unreserved_bytes():
             return True
         self._delete_copies_of_earlier_processes()
-        if size_bytes <= self.measure_room_bytes() + self.idle_bytes:
-            self.delete_while(lambda: size_bytes > self.measure_room_bytes())
-        return size_bytes <= self.measure_room_bytes()
+        if size_bytes <= self._measure_unreserved_bytes(may_cross_threshold) + self.idle_bytes:
+            self.delete_while(lambda: size_bytes > self._measure_unreserved_bytes())
+        return size_bytes <= self._measure_unreserved_bytes(may_cross_threshold)
+
+    def _measure_unreserved_bytes(self, may_cross_threshold: bool = False) -> int:
+        # Measure the reservations first, so that bytes written in between count twice instead of not at all.
+        reserved_bytes = self.measure_reserved_bytes()
+        room_bytes = self._measure_max_room_bytes()
+        if not may_cross_threshold:
+            room_bytes = min(room_bytes, self.measure_room_bytes())
+        return room_bytes - reserved_bytes
 
     def delete_while(self, is_space_needed: Callable[[], bool]) -> None:
         """Delete idle copies, least recently used first, for as long as `is_space_needed` returns True."""

@@ -71,6 +71,7 @@ from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
 from executors.results.outcome import Failure
 from executors.results.output_errors import may_be_gpu_fault
+from executors.storage.file_copies import remove_tree
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
@@ -378,6 +379,8 @@ class JobRunner:
         if is_announced:
             await end_logs_of_unstarted_command(self)
         if isinstance(reason, JobStartError):
+            # The inputs may have filled the disk, and a voter with a full disk cannot record the failure.
+            await self.resources.run_in_disk_pool(remove_tree, self.folder.path / "inputs")
             await self.report_result_and_clean_up(self._build_failure_command(reason.failure))
         elif is_announced:
             # The cluster considers the command to be running, so it would refuse a release.

@@ -31,6 +31,7 @@ from executors.machine.gpu.nvml import (
 )
 from executors.process import job_cache, kill_evidence, shim_files
 from executors.process.control import ProcessIdentity
+from executors.process.linked_inputs import LINKED_INPUTS_FILE
 from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
 from executors.results.output_files import REMOTE_LINKS_FILE
@@ -278,6 +279,8 @@ class SshDriver:
             permanent_error = {kind.__name__: kind for kind in (ProgramNotInstalled, ValueError)}.get(error.kind)
             raise permanent_error(str(error)) if permanent_error else error from error
         folder.source_commit = str(response["commit"])
+        if response.get("has_linked_inputs"):
+            await run_in_thread_pool(self._limits.disk, (folder.path / LINKED_INPUTS_FILE).touch)
 
     async def start_shim(
         self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]

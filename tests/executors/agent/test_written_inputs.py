@@ -6,9 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from executors.agent.runner.job_runner import JobRunner
 from executors.jobs import input_files
+from executors.results.linked_input_errors import LINKED_INPUTS_ADVICE
 from executors.storage.store import BlobStore
+from statemachine.commands import Command
 from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.jobs import FailJob
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Input
@@ -46,8 +50,7 @@ async def test_a_program_that_saves_over_its_input_leaves_the_store_intact(tmp_p
 async def test_an_input_without_room_for_a_copy_is_read_only_even_for_root(
     tmp_path: Path, blobs: BlobStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(input_files, "ALWAYS_COPIED_BYTES", 0)
-    blobs.working_copies.measure_room_bytes = lambda: 0
+    monkeypatch.setattr(blobs.working_copies, "make_room", lambda *_, **__: False)
     async with run_agent_node(tmp_path, blobs=blobs) as node:
         stored_file = await complete_job(node, blobs, 'cat "$0" && ! cp /dev/null "$0"')
         assert stored_file.read_bytes() == DATA
@@ -68,3 +71,46 @@ async def test_idle_copies_give_way(
         await node.agent.storage.evictor.evict()
         assert copies.idle_bytes == 0
         assert stored_file.exists()
+
+
+async def fail_job(tmp_path: Path, blobs: BlobStore, monkeypatch: pytest.MonkeyPatch, script: str) -> tuple[str, bool]:
+    """Return the error of a script with the input `$0`, and whether the input existed at the time of the report."""
+    reports = []
+    report_result = JobRunner.report_result_and_clean_up
+
+    async def record_report(runner: JobRunner, command: Command | None) -> None:
+        if isinstance(command, FailJob):
+            reports.append((command.error, (runner.folder.path / "inputs/init").exists()))
+        await report_result(runner, command)
+
+    monkeypatch.setattr(JobRunner, "report_result_and_clean_up", record_report)
+    async with run_agent_node(tmp_path, blobs=blobs) as node:
+        digest = blobs.add(DATA)
+        await node.agent.resources.replica.propose([RegisterArtifact(digest, len(DATA), "other", "", "n1")])
+        template = Template(argv=("/bin/sh", "-c", script, "{job_dir}/inputs/init"))
+        node.assign_job(template, inputs=(Input("init", digest),))
+        await wait_until_async(lambda: bool(reports))
+    return reports[0]
+
+
+@pytest.mark.parametrize(
+    ("has_room", "script", "has_advice"),
+    [(False, 'echo > "$0"', True), (False, "exit 1", False), (True, "echo Permission denied; exit 1", False)],
+)
+async def test_only_an_access_error_with_linked_inputs_gets_advice(
+    tmp_path: Path, blobs: BlobStore, monkeypatch: pytest.MonkeyPatch, has_room: bool, script: str, has_advice: bool
+) -> None:
+    monkeypatch.setattr(blobs.working_copies, "make_room", lambda *_, **__: has_room)
+    error, _ = await fail_job(tmp_path, blobs, monkeypatch, script)
+    assert (LINKED_INPUTS_ADVICE in error) == has_advice
+
+
+async def test_a_failed_start_deletes_its_inputs_before_it_reports(
+    tmp_path: Path, blobs: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_to_start(*arguments: object) -> None:
+        raise OSError("mock")
+
+    monkeypatch.setattr("executors.process.shim_client.start_shim", fail_to_start)
+    _, has_inputs = await fail_job(tmp_path, blobs, monkeypatch, "true")
+    assert not has_inputs

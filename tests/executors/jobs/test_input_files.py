@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from executors.jobs import input_files
-from executors.process.program_start import LINKED_INPUTS_FILE
+from executors.process.linked_inputs import LINKED_INPUTS_FILE
 from executors.storage import store, verified_marks
 from executors.storage.file_copies import SQLITE_HEADER, remove_tree
 from executors.storage.store import BlobStore
@@ -133,7 +135,7 @@ def test_idle_copies_expire_with_their_source_their_age_and_their_process(blobs:
 def test_without_room_or_time_only_large_inputs_are_linked(
     blobs: BlobStore, shortage: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(input_files, "ALWAYS_COPIED_BYTES", len(DATA))
+    monkeypatch.setattr(input_files, "SMALL_INPUT_BYTES", len(DATA))
     if shortage == "room":
         blobs.working_copies.measure_room_bytes = lambda: 0
     else:
@@ -188,3 +190,73 @@ def test_an_intact_file_of_an_earlier_release_gets_the_mark(blobs: BlobStore) ->
     os.utime(path, (1, 1))
     assert BlobStore(blobs.root).touch_if_intact(path.name) == path
     assert verified_marks.is_verified(path.stat())
+
+
+def limit_disk(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch, free_bytes: int, threshold_bytes: int) -> BlobStore:
+    """Reopen the store with 50 protected bytes, on a mock disk where only the jobs' copies take space."""
+    usage = shutil.disk_usage(blobs.root)
+
+    def measure_usage(path: Path) -> object:
+        files = [file.stat() for file in blobs.root.parent.glob("*/inputs/*")]
+        return usage._replace(free=free_bytes - sum(file.st_size for file in files if file.st_nlink == 1))
+
+    monkeypatch.setattr(shutil, "disk_usage", measure_usage)
+    monkeypatch.setattr(input_files, "MAX_DUPLICATE_BYTES", 0)
+    return BlobStore(blobs.root, compute_threshold_bytes=lambda _: threshold_bytes, protected_bytes=50)
+
+
+@pytest.mark.parametrize(
+    ("name", "header", "free_bytes", "copy_count"),
+    [
+        ("model", b"", 1000, 3),
+        ("init", b"", 1000, 5),
+        ("init", b"", 450, 1),
+        ("init", b"", 199, 0),
+        ("games-1", SQLITE_HEADER, 450, 3),
+    ],
+)
+def test_the_copies_of_many_jobs_leave_room(
+    blobs: BlobStore, monkeypatch: pytest.MonkeyPatch, name: str, header: bytes, free_bytes: int, copy_count: int
+) -> None:
+    source = blobs.path_for_digest(blobs.add(header.ljust(100)))
+    blobs = limit_disk(blobs, monkeypatch, free_bytes, threshold_bytes=400)
+    inputs = [place_files(blobs, f"job-{number}", {name: source}) / name for number in range(8)]
+    assert sum(not path.samefile(source) for path in inputs) == copy_count
+
+
+def test_a_copy_in_progress_keeps_its_space_from_jobs_and_downloads(
+    blobs: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = (blobs.path_for_digest(blobs.add(letter * 100)) for letter in (b"a", b"b"))
+    blobs = limit_disk(blobs, monkeypatch, free_bytes=250, threshold_bytes=0)
+
+    def copy_while_another_job_starts(source: Path, target: Path) -> None:
+        target.write_bytes(b"half")
+        assert blobs.reservations.measure_room_bytes() == 100
+        assert (place_files(blobs, "second", {"init": second}) / "init").samefile(second)
+        shutil.copyfile(source, target)
+
+    monkeypatch.setattr(input_files, "copy_scratch_file", copy_while_another_job_starts)
+    assert not (place_files(blobs, "first", {"init": first}) / "init").samefile(first)
+
+
+@pytest.mark.parametrize("error_number", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
+def test_a_failed_copy_takes_no_space(
+    blobs: BlobStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error_number: int
+) -> None:
+    def fail_at_second_file(source: Path, target: Path) -> None:
+        target.write_bytes(b"half")
+        if target.name == "games-2":
+            raise OSError(error_number, "mock")
+
+    monkeypatch.setattr(input_files, "copy_scratch_file", fail_at_second_file)
+    files = {name: blobs.path_for_digest(blobs.add(name.encode())) for name in ("games-1", "games-2")}
+    if error_number == errno.EIO:
+        with pytest.raises(OSError, match="mock"):
+            place_files(blobs, "job", files)
+        assert not (tmp_path / "job/inputs").exists()
+    else:
+        inputs = place_files(blobs, "job", files)
+        assert all((inputs / name).samefile(source) for name, source in files.items())
+    assert all(source.read_text() == name for name, source in files.items())
+    assert blobs.working_copies.measure_reserved_bytes() == 0

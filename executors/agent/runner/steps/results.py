@@ -21,6 +21,7 @@ from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
 from executors.results import finished_jobs, output_files
 from executors.results.finished_jobs import determine_command_outcome
+from executors.results.linked_input_errors import add_linked_inputs_advice
 from executors.results.outcome import Failure, Success
 from executors.results.output_errors import explain_missing_gpu
 from executors.results.result_format import MAX_METRICS, ResultOutput
@@ -60,7 +61,8 @@ async def set_job_outcome(runner: JobContext, outcome: JobOutcome) -> None:
     if outcome.collected:
         verdict = await runner.resources.run_in_disk_pool(determine_job_success_or_failure, runner)
         if isinstance(verdict, Failure):
-            outcome.record_failure(verdict)
+            failure = await runner.resources.run_in_disk_pool(add_linked_inputs_advice, verdict, runner.folder.path)
+            outcome.record_failure(failure)
         else:
             outcome.success = verdict
 

@@ -25,6 +25,8 @@ from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 CHECKPOINT_ARCHIVE = "checkpoint.tar"
 #: Working copies leave the smaller of these free, which is a quarter more than the default low-disk threshold.
 MIN_FREE_FRACTION, MIN_FREE_BYTES = 0.125, 25 << 30
+#: The free space that even the copies of small inputs leave for logs and exit records.
+PROTECTED_BYTES = 32 << 20
 
 
 class HostClaimedByOtherAgent(Exception):  # noqa: N818
@@ -42,7 +44,9 @@ class RemoteAgentDirectory:
         for directory in (self.path, self.files, self.checkpoints):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         process_control.ensure_private_dir(self.jobs)
-        self.working_copies = WorkingCopies(self.path / WORKING_COPIES_DIR, self._measure_room_for_working_copies)
+        self.working_copies = WorkingCopies(
+            self.path / WORKING_COPIES_DIR, self._measure_room_for_working_copies, self._measure_unprotected_bytes
+        )
         self._incarnation = -1
 
     def job_dir_path(self, name: str) -> Path:
@@ -67,6 +71,10 @@ class RemoteAgentDirectory:
     def _measure_room_for_working_copies(self) -> int:
         free_bytes, total_bytes = self.measure_disk_space()
         return free_bytes - min(int(total_bytes * MIN_FREE_FRACTION), MIN_FREE_BYTES)
+
+    def _measure_unprotected_bytes(self) -> int:
+        free_bytes, _ = self.measure_disk_space()
+        return free_bytes - PROTECTED_BYTES
 
     def claim(self, incarnation: int) -> None:
         """Take exclusive ownership of the host. Raises HostClaimedByOtherAgent if a newer agent has claimed it."""

@@ -16,6 +16,7 @@ from executors.jobs.input_files import STATE_DIR, place_inputs_in_job_dir
 from executors.process import boot_clock, job_cache, job_processes, kill_evidence, shim_files
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
+from executors.process.linked_inputs import LINKED_INPUTS_FILE
 from executors.storage import directory_archive
 from executors.storage.file_copies import remove_tree
 from ringrift_cluster.extensions.ssh_hosts.remote import log_mirror
@@ -65,7 +66,7 @@ class JobRequestHandler:
                 (folder / file).write_text(text)
             files = {file: self._root.input_file_path(digest) for file, digest in links.items()}
             place_inputs_in_job_dir(folder, files, state=state, stored=True, copies=self._root.working_copies)
-        return {"commit": commit}
+        return {"commit": commit, "has_linked_inputs": (folder / LINKED_INPUTS_FILE).exists()}
 
     def start_shim(
         self, name: str, order: dict[str, Any], lease: float, secrets: dict[str, str] | None = None
