@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from statemachine.schema.artifacts import STORE
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer, PeerStatus
 
 
 class PeerIndexes:
@@ -24,6 +24,8 @@ class PeerIndexes:
         self.labelled: dict[str, set[str]] = {}
         #: Nodes that joined as voters.
         self.voter_peers: set[str] = set()
+        #: Nodes that are neither ephemeral nor SSH hosts.
+        self.with_own_disk: set[str] = set()
         self.draining_or_dead: set[str] = set()
         #: Nodes that are not alive, and whose absence is not a fault.
         self.departed: set[str] = set()
@@ -49,6 +51,7 @@ class PeerIndexes:
                 self.with_faulty_gpus.discard(key)
         for members, belongs in (
             (self.voter_peers, new is not None and new.role == "voter"),
+            (self.with_own_disk, new is not None and not new.ephemeral and new.role != SSH),
             (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
             (self.departed, new is not None and new.status is not PeerStatus.ALIVE and new.may_be_absent),
             (self.with_orphans, new is not None and bool(new.orphans)),
