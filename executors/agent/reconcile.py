@@ -94,6 +94,8 @@ class LocalJob:
     #: Time at which a waiting job may restart, and time at which its lease expires.
     due_s: float = 0.0
     lease_ends_s: float = 0.0
+    #: Whether the program has succeeded, and the job waits for the copies of its outputs.
+    is_uploading: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,10 +143,11 @@ def plan_job_actions(
         actions += _plan_actions_for_local_job(job, assigned.get(key), now)
     unfinished = [job for job in actual if job.phase not in (LocalJobPhase.ENDED, LocalJobPhase.REPORTED)]
     # The cluster may let jobs share a GPU, but a job that is finishing must free the GPU before another job starts.
+    # An upload can outlast another job's time to start, and the cluster still reserves the uploading job's share.
     busy_gpus = set(capacity.unsettled_gpus)
     for key, job in local.items():
         is_finishing = job.phase in (LocalJobPhase.STOPPING, LocalJobPhase.ENDED, LocalJobPhase.REPORTED)
-        if key not in assigned or is_finishing:
+        if key not in assigned or (is_finishing and not job.is_uploading):
             busy_gpus.update(job.gpus)
     starts_left = 0 if capacity.pause_reason else capacity.starts
     waiting_jobs = [job for job in actual if job.phase is LocalJobPhase.WAITING]

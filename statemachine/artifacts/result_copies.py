@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from statemachine.artifacts.durability import Durability, configured_copies
+from statemachine.artifacts.durability import Durability, configured_copies, is_permanent_node
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.registry import add_holder
 from statemachine.artifacts.replication import compute_free_storage_bytes
@@ -61,7 +61,8 @@ def list_upload_targets(state: State, job: Job, output: Output) -> list[UploadTa
     """
     source = get_store_node(state, job)
     voters = state.index.voter_peers
-    storage = {peer.peer: peer for peer in list_permanent_nodes_to_upload_to(state, output.digest)}
+    storage_nodes = list_permanent_nodes_to_upload_to(state, output.digest)
+    storage = {peer.peer: peer for peer in storage_nodes if is_permanent_node(state, peer)}
     nodes = storage | {peer.peer: peer for peer in Durability(state).permanent_nodes if peer.status in REACHABLE}
     nodes.pop(source, None)
     buckets = [store for store in sorted(state.index.store_nodes) if source in state.index.store_nodes[store]]

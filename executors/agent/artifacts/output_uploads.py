@@ -27,6 +27,7 @@ from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.jobs import OutputUpload
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import Output
@@ -99,18 +100,30 @@ class OutputUploader:
         select = partial(select_irreplaceable_outputs, work=self._work, job=self._job, outputs=outputs)
         self._irreplaceable = await self._replica.read(select)
         self._is_reporting |= bool(self._irreplaceable)
-        is_ephemeral = self._store.options.ephemeral
-        awaited_outputs = outputs if is_ephemeral else self._irreplaceable
+        awaited_outputs = outputs if self._store.options.ephemeral else self._irreplaceable
         # A file that is too large for the targets must not hold back the smaller files.
         for output in sorted(awaited_outputs, key=lambda output: output.size_bytes):
-            if not await self._replica.read(partial(self._needs_copy, output)):
-                continue
-            targets = await self._replica.read(partial(self._list_targets, output))
-            if targets:
-                await self._upload_to_first_working_target(output, targets)
-            elif is_ephemeral:
-                await self._report_start(output, UploadTarget(""))
-                raise UploadFailed("no storage node or voter is alive")
+            if await self._replica.read(partial(self._needs_copy, output)):
+                await self._upload_output(output)
+        # The target of an earlier file may have been lost during a later upload.
+        for output in awaited_outputs:
+            if await self._replica.read(partial(self._is_copy_on_lost_node, output)):
+                await self._upload_output(output)
+
+    async def _upload_output(self, output: Output) -> None:
+        targets = await self._replica.read(partial(self._list_targets, output))
+        if targets:
+            await self._upload_to_first_working_target(output, targets)
+        elif self._store.options.ephemeral:
+            await self._report_start(output, UploadTarget(""))
+            raise UploadFailed("no storage node or voter is alive")
+
+    def _is_copy_on_lost_node(self, output: Output, state: State) -> bool:
+        upload = self._get_reported_upload(state)
+        target = upload.copies.get(output.digest) if upload else None
+        if target is None or target.startswith(STORE) or self._is_cancelled(state):
+            return False
+        return target not in state.peers or state.peers[target].status is not PeerStatus.ALIVE
 
     def _needs_copy(self, output: Output, state: State) -> bool:
         """Return whether to upload a file. Only a reported copy is sure to remain until the cluster lists the file."""
@@ -167,10 +180,9 @@ class OutputUploader:
         limit_s = self._max_wait_s
         if target.name.startswith(STORE):
             limit_s += min(output.size_bytes, BUCKET_BUFFER_BYTES) / MIN_BUCKET_BYTES_PER_S
+            # The upload first waits for the bandwidth of the whole file.
             if bytes_per_s := self._store.transfers.limiter.bytes_per_s:
-                limit_s += (
-                    output.size_bytes / bytes_per_s
-                )  # The upload first waits for the bandwidth of the whole file.
+                limit_s += output.size_bytes / bytes_per_s
         if self._clock.boot_s() - max(self._advanced_at_s, started_s) >= limit_s:
             raise UploadFailed(f"the upload to {target.name} has not advanced for {limit_s:.0f} s")
 

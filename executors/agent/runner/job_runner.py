@@ -145,6 +145,7 @@ class JobRunner:
         self.process: ProcessIdentity | None = None
         #: Time at which the job process was first started.
         self.started_at_s = 0.0
+        self.is_uploading = False
         self.stop_requests = JobStopRequests()
         self.restarts = LocalRestartState()
         #: Error class of the job's failure, or empty if the job did not fail.
@@ -242,6 +243,7 @@ class JobRunner:
             ordered_at_s=self.stop_requests.ordered_at_s,
             due_s=self.restarts.due_s,
             lease_ends_s=self.lease_ends_s,
+            is_uploading=self.is_uploading,
         )
 
     # --- Requests from the agent ---

@@ -29,6 +29,7 @@ async def test_the_job_completes_with_one_copy_after_the_time_limit(tmp_path: Pa
             await node.restart_agent()
             await wait_until_async(lambda: StartOutputUpload in map(type, cluster.commands))
         assert not cluster.state.artifacts
+        assert [runner.local_job_state().is_uploading for runner in node.agent.runners.values()] == [True]
         cluster.advance_clock(PERMANENT_WAIT_S)
         await wait_until_async(lambda: cluster.work("w").status == "completed")
         assert [row.holders for row in cluster.state.artifacts.values()] == [("n1",)]

@@ -247,6 +247,14 @@ def test_a_gpu_shared_by_decision_of_the_cluster_is_no_obstacle() -> None:
     ] == [ActionKind.START]
 
 
+@pytest.mark.parametrize(("is_uploading", "is_assigned"), [(True, True), (True, False), (False, True)])
+def test_a_shared_gpu_does_not_wait_for_the_upload_of_an_assigned_job(is_uploading: bool, is_assigned: bool) -> None:
+    ended = LocalJob("a.1", 7, "a", LocalJobPhase.ENDED, gpus=("g0",), is_uploading=is_uploading)
+    desired = [assigned("b.1", 9, "b", gpus=("g0",)), *[assigned("a.1", 7, "a", started=True)] * is_assigned]
+    kinds = [action.kind for action in plan_job_actions(desired, [ended], NOW, StartCapacity())]
+    assert (ActionKind.START in kinds) == (is_uploading and is_assigned)
+
+
 def test_node_never_starts_more_jobs_than_its_limit() -> None:
     waiting = LocalJob("a.1", 7, "a", LocalJobPhase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
     desired = [assigned("a.1", 7, "a", started=True), *(assigned(f"w{i}.1", 20 + i, f"w{i}") for i in range(5))]

@@ -19,7 +19,7 @@ from executors.storage.upload import UploadFailed
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload
-from statemachine.commands.peers import DrainPeer
+from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import OutputUpload
@@ -227,3 +227,21 @@ async def test_a_retry_checks_the_unreported_outputs_again(site: StorageSite, ne
     job = EndedJob(site.node("player", options=replace(EAGER, ephemeral=True, storage_every_s=60)), ("games", "report"))
     await job.uploading
     assert len(voter.blobs.digests()) == 2
+
+
+async def test_a_copy_is_made_again_if_its_node_is_lost_during_a_later_upload(
+    site: StorageSite, network: InProcessNetwork
+) -> None:
+    site.node("lost", role="voter")
+    site.node("survivor")
+
+    async def lose_voter_during_second_upload(request: httpx.Request) -> httpx.Response | None:
+        if job.outputs[1].digest not in request.url.path:
+            return None
+        network.intercept = None
+        site.cluster.apply_commands(LeavePeer("lost", site.cluster.state.peers["lost"].incarnation))
+        return httpx.Response(507)
+
+    network.intercept = lose_voter_during_second_upload
+    job = EndedJob(site.node("trainer"))
+    assert await job.complete() == [("survivor",), ("survivor",), ()]

@@ -16,7 +16,7 @@ from statemachine.feature_levels import OUTPUT_UPLOADS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Actual
-from statemachine.settings import Artifacts, Timing
+from statemachine.settings import Artifacts, Machine, Rented, Timing
 from statemachine.work.chains import NEXT_ITEM
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
@@ -153,6 +153,8 @@ def test_the_order_of_the_targets() -> None:
         join_voter("full", store_bytes=1),
         join_node("follower"),
         join_node("storage", labels=("storage",)),
+        join_node("rented", labels=("storage",)),
+        change_setting("machine/rented", Machine(rented=Rented("gpu"))),
         JoinEphemeralPeer(**asdict(join_node("ephemeral"))),
         replace(join_node("hidden"), address=""),
     )

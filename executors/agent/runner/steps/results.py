@@ -138,6 +138,7 @@ async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcom
     resources, outputs = runner.resources, outcome.report.outputs
     uploader = OutputUploader(resources.store, resources.replica, resources.clock, runner.assignment)
     digests = [output.digest for output in outputs]
+    runner.is_uploading = True
     with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
         try:
             if not runner.stop_requests.disowned:
@@ -146,6 +147,8 @@ async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcom
             log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
             if resources.options.ephemeral:
                 outcome.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
+        finally:
+            runner.is_uploading = False
 
 
 def _store_outputs(

@@ -61,6 +61,7 @@ class JobContext(Protocol):
     process: ProcessIdentity | None
     restarts: LocalRestartState
     started_at_s: float
+    is_uploading: bool
 
     @property
     def key(self) -> tuple[str, int]: ...
