@@ -334,3 +334,7 @@ OLDER_CHECKPOINT_WAITS = 7
 SPARE_GAMES = 7
 #: Any permanent node can hold the second copy of a model, a state or code, and keeps it while training depends on it.
 SECOND_COPIES_ON_FOLLOWERS = 7
+#: A job on an unreliable node can be revoked before it starts, and a job of the pipeline can get a replacement.
+JOB_REPLACEMENT = 7
+#: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
+DISCONNECTED_VOTERS = 7

@@ -32,6 +32,7 @@ import statemachine.jobs.checkpoint_reports
 import statemachine.jobs.exclusions
 import statemachine.jobs.input_waits
 import statemachine.jobs.output_uploads
+import statemachine.jobs.replacements
 import statemachine.jobs.results
 import statemachine.models.registry
 import statemachine.models.reproductions

@@ -60,6 +60,8 @@ SENTENCES: Mapping[str, str] = {
     "JobReleased": "{subject}[ ({config})] did not start[ on {peer}][: {reason}]",
     "JobFailed": "{subject}[ ({config})] failed[ on {peer}][: {error}]",
     "JobLost": "{subject}[ ({config})] was lost[ on {peer}][: {reason}]",
+    "JobReplaced": "{subject}[ ({config})] is replaced[, because {peer} does not respond]",
+    "JobReinstated": "{subject}[ ({config})] continues[ on {peer}, which has returned]",
     "CheckpointSaved": "{subject}[ ({config})] saved a checkpoint[ on {peer}]",
     "CheckpointLost": "{subject}[ ({config})] could not restore its checkpoint[: {error}]",
     "CheckpointFallback": "{subject}[ ({config})] skips a checkpoint from which a job failed[ on {peer}]",

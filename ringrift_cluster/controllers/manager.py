@@ -28,6 +28,7 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
 from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
+from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.input_watcher import InputWatcher
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
@@ -67,6 +68,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "plans": (advance_match_plans, 5.0),
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
+    "replacement": (replace_jobs_of_unreliable_nodes, 1.0),
     "holds": (lift_quarantine_if_majority_affected, 5.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
     "branches": (end_over_budget_or_failing_branches, 5.0),

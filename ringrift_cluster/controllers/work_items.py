@@ -18,7 +18,7 @@ from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.feature_levels import RETRY_AFTER_CHANGE
 from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.artifacts import HEURISTIC
-from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
@@ -230,7 +230,7 @@ def have_settings_changed_since(state: State, item: Work) -> bool:
     """Return whether the config, template or code of an item that has run has changed since."""
     template = state.template(item.spec.template)
     # An item keeps the parameters with which it was queued, but each job gets the current template and code.
-    last_job = state.jobs[f"{item.work}.{item.grants}"]
+    last_job = state.jobs[get_last_job_id(item)]
     read_at_ms = {
         f"config/{state.index.root_config(item.spec.config)}": item.created_at_ms,
         f"template/{item.spec.template}": last_job.granted_at_ms,

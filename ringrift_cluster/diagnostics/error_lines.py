@@ -6,7 +6,7 @@ import re
 
 from statemachine.jobs.retries import BLAMELESS
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import Work
+from statemachine.schema.work import Work, get_last_job_id
 from statemachine.state import State
 from statemachine.work.gang_members import find_member_that_failed_gang
 
@@ -20,7 +20,7 @@ _EXIT_PREFIX = re.compile(r"^the program exited with code [0-9]+: ")
 
 def find_last_job(state: State, item: Work) -> Job:
     """Return the last job of an item that has been assigned. Of a gang, it is the member that caused the failure."""
-    return find_member_that_failed_gang(state.jobs, state.jobs[f"{item.work}.{item.grants}"])
+    return find_member_that_failed_gang(state.jobs, state.jobs[get_last_job_id(item)])
 
 
 def summarize_item_error(state: State, item: Work) -> str:

@@ -13,7 +13,7 @@ from statemachine.feature_levels import CHECKPOINT_FALLBACK, RETRY_AFTER_CHANGE
 from statemachine.origins import get_item_origin
 from statemachine.queries import is_result_optional
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.state import State
@@ -55,7 +55,7 @@ def _find_job_of_item(state: State, name: str) -> Job:
     if not item.grants:
         raise Problem(Code.CONFLICT, f"work item {name!r} is {item.status} and has had no job that could be rerun")
     failed_jobs = gang_members.list_failed_jobs_since_manual_retry(state.jobs, item)
-    return failed_jobs[-1] if failed_jobs else state.jobs[f"{name}.{item.grants}"]
+    return failed_jobs[-1] if failed_jobs else state.jobs[get_last_job_id(item)]
 
 
 def _require_template(state: State, item: Work) -> Template:

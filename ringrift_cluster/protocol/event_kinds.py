@@ -48,6 +48,8 @@ KINDS: Mapping[str, str] = {
     "JobReleased": "A job was returned before its program started, and its work item was requeued.",
     "JobFailed": "A job failed. The event has the error and its class.",
     "JobLost": "A job's lease expired or its node left. The job does not count as a failed attempt.",
+    "JobReplaced": "The node of a pipeline job is suspect, so the job's work item continues on another node.",
+    "JobReinstated": "The node of a replaced job has returned, and the work item continues with that job.",
     "CheckpointSaved": "A job's checkpoint was registered for the next attempt.",
     "CheckpointLost": "A checkpoint could not be restored, so the job starts from the beginning.",
     "CheckpointFallback": "A job failed without saving, so the next job skips the checkpoint from which it resumed.",

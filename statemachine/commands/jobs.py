@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION, INPUT_WAITS, OUTPUT_UPLOADS
+from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION, INPUT_WAITS, JOB_REPLACEMENT, OUTPUT_UPLOADS
 from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
 
 MAX_JOBS_PER_REPORT = 256
@@ -189,6 +189,39 @@ class ReleaseJob(BaseCommand, frozen=True, tag="job.release"):
     job: Ref
     fence: Natural
     reason: Short
+
+
+class RevokeJob(BaseCommand, frozen=True, tag="job.revoke"):
+    """End a job on an unreliable node before its program can start. Its work item returns to the queue."""
+
+    required_level = JOB_REPLACEMENT
+    required_scope = Scope.ADMIN
+    feature = None
+
+    job: Ref
+    fence: Natural
+
+
+class ReplaceJob(BaseCommand, frozen=True, tag="job.replace"):
+    """Requeue the item of a pipeline job on an unreliable node. The job keeps its lease."""
+
+    required_level = JOB_REPLACEMENT
+    required_scope = Scope.ADMIN
+    feature = None
+
+    job: Ref
+    fence: Natural
+
+
+class ReinstateJob(BaseCommand, frozen=True, tag="job.reinstate"):
+    """Return an item to a replaced job whose node is reliable again, and stop the replacement."""
+
+    required_level = JOB_REPLACEMENT
+    required_scope = Scope.ADMIN
+    feature = None
+
+    job: Ref
+    fence: Natural
 
 
 class StopJob(BaseCommand, frozen=True, tag="job.stop"):

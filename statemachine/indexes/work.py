@@ -38,7 +38,7 @@ class WorkGroup:
         self.queue: SortedTuples[tuple[int, int, str]] = SortedTuples()
         #: Number of pending items for each combination of job template and resource requirements.
         self.pending_by_requirements: dict[tuple[str, Needs | None], int] = {}
-        #: Number of live jobs.
+        #: Number of live jobs that have not been replaced.
         self.live = 0
 
 
@@ -70,6 +70,8 @@ class WorkIndexes(DeadlineQueue):
         self.kept: dict[str, int] = {}
         #: The live jobs of each node, in the order in which they were assigned.
         self.live_jobs: dict[str, dict[str, None]] = {}
+        #: The live jobs that have been replaced.
+        self.replaced_jobs: set[str] = set()
         self.claims: dict[str, dict[str, None]] = {}
         #: Number of live jobs on each node that have been asked to stop.
         self.stopping: dict[str, int] = {}
@@ -221,7 +223,7 @@ class WorkIndexes(DeadlineQueue):
             del self.classes[work_type]
 
     def _index_job(self, key: str, old: Job | None, new: Job | None) -> bool:
-        if old is not None and new is not None and old.actual is new.actual:
+        if old is not None and new is not None and old.actual is new.actual and old.replaced is new.replaced:
             if old.desired is not new.desired:
                 self._update_stopping_job_count(old, new)
             return False
@@ -229,21 +231,26 @@ class WorkIndexes(DeadlineQueue):
         assert job is not None
         was_live = old is not None and old.actual in LIVE_JOB
         is_live = new is not None and new.actual in LIVE_JOB
+        if job.desired is _STOP:
+            self._update_stopping_job_count(old, new)
         if was_live != is_live:
-            live = new if is_live else old
-            if live is not None and live.desired is _STOP:
-                self._update_stopping_job_count(old, new)
+            add_or_remove_group_member(self.live_jobs, job.peer, key, 1 if is_live else -1)
+        if job.replaced is not UNSET:
+            self._update_replaced_jobs(job, is_member=is_live and job.replaced)
+        was_counted = was_live and old is not None and not old.replaced
+        if change := (is_live and not job.replaced) - was_counted:
             group = self._get_or_create_group(job.work_type, job.config)
-            if is_live:
-                group.live += 1
-                add_or_remove_group_member(self.live_jobs, job.peer, key, 1)
-            else:
-                group.live -= 1
-                add_or_remove_group_member(self.live_jobs, job.peer, key, -1)
-                self._remove_group_if_empty(job.work_type, job.config, group)
+            group.live += change
+            self._remove_group_if_empty(job.work_type, job.config, group)
         if job.claim and (old is None or new is None):
             add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
+
+    def _update_replaced_jobs(self, job: Job, *, is_member: bool) -> None:
+        if is_member:
+            self.replaced_jobs.add(job.job)
+        else:
+            self.replaced_jobs.discard(job.job)
 
     def _update_stopping_job_count(self, old: Job | None, new: Job | None) -> None:
         """Update the count of stopping jobs after a job is asked to stop or a stopping job finishes."""

@@ -30,7 +30,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint | SaveCheckpoint2) -> bool
         raise Refused(Code.INVALID, f"job {job.job!r} has rank {job.rank}, but only rank 0 saves checkpoints")
     work = txn.work.require(job.work)
     is_kept_for_retry = work.status is WorkStatus.CANCELLED and txn.cluster.supports(CHECKPOINTS_AFTER_CANCELLATION)
-    if work.status not in LIVE_WORK and not is_kept_for_retry:
+    if job.replaced or (work.status not in LIVE_WORK and not is_kept_for_retry):
         return False
     latest_checkpoint = checkpoints.latest_checkpoint(txn.state, work)
     if latest_checkpoint is not None and latest_checkpoint.digest == cmd.digest:
@@ -68,7 +68,7 @@ def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
         )
     if cmd.lost:
         txn.emit("CheckpointLost", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.work_event_details(job))
-        if txn.work.require(job.work).status in LIVE_WORK:
+        if txn.work.require(job.work).status in LIVE_WORK and not job.replaced:
             txn.work.change(job.work, reason=cmd.error)
     else:
         txn.emit(

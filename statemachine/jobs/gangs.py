@@ -4,7 +4,8 @@
     at any point, a member fails, is lost or must stop                        the others are stopped in that transaction
 
 A member is never replaced on its own. The item stays claimed or running until all members have ended, so two attempts
-never overlap. It is then requeued or failed once, for the failure of one member.
+never overlap. It is then requeued or failed once, for the failure of one member. Only an item of the pipeline need not
+wait for the members on unreliable nodes (see `replacements`).
 """
 
 from __future__ import annotations
@@ -162,7 +163,7 @@ def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
         spending.record_job_spending(txn, job)
     work = txn.work.require(job.work)
     all_members = list_gang_members(txn.jobs.rows, job)
-    if work.status not in LIVE_WORK or any(member.actual in LIVE_JOB for member in all_members):
+    if job.replaced or work.status not in LIVE_WORK or any(member.actual in LIVE_JOB for member in all_members):
         return work.status
     culprit = find_member_that_failed_gang(txn.jobs.rows, all_members[0])
     failure = _require_gang_membership(culprit).failure
@@ -178,7 +179,7 @@ def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
 
 def _record_as_gang_failure_cause(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:
     """Make a live member's failure the cause of its gang's end. Return False if it is only a consequence."""
-    if txn.work.require(job.work).status not in LIVE_WORK:
+    if job.replaced or txn.work.require(job.work).status not in LIVE_WORK:
         return False
     if precedence <= max(map(failure_precedence, list_gang_members(txn.jobs.rows, job))):
         return False

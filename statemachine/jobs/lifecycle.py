@@ -3,9 +3,10 @@
     pending -> starting -> running -> succeeded | failed | stopped      reported by the agent, with the job's fence
     any live state -> lost                                              when the lease expires on the cluster clock
 
-A work item has at most one live job, or one gang of jobs (see `gangs`). While that job is live, the item is claimed,
-running or cancelled. Every report includes the job ID and fence, and repeating a report returns the same response. A
-report with a stale fence is refused, so results from a lost node are never counted.
+A work item has at most one live job, or one gang of jobs (see `gangs`), apart from the jobs that the pipeline has
+replaced (see `replacements`). While that job is live, the item is claimed, running or cancelled. Every report includes
+the job ID and fence, and repeating a report returns the same response. A report with a stale fence is refused, so
+results from a lost node are never counted.
 """
 
 from __future__ import annotations
@@ -15,11 +16,30 @@ from statemachine.accounting import game_statistics, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import result_copies
 from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, RestartJob, StopJob
+from statemachine.commands.jobs import (
+    CompleteJob,
+    FailJob,
+    ReleaseJob,
+    RenewJobs,
+    ReportJob,
+    RestartJob,
+    RevokeJob,
+    StopJob,
+)
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
-from statemachine.jobs import gangs, hung_jobs, input_waits, quarantine, results, retries, start_failures, timings
+from statemachine.jobs import (
+    gangs,
+    hung_jobs,
+    input_waits,
+    quarantine,
+    replacements,
+    results,
+    retries,
+    start_failures,
+    timings,
+)
 from statemachine.models import training_line
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -94,7 +114,7 @@ def mark_running(txn: Txn, row: Job) -> Job:
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
     start_failures.record_successful_start(txn, job)
     work = txn.work.require(row.work)
-    if work.status is _CLAIMED:
+    if work.status is _CLAIMED and not job.replaced:
         txn.work.change(work.work, status=_WORK_RUNS, attempts=work.attempts + 1)
         txn.emit("WorkStarted", row.work, job=row.job, peer=row.peer, **txn.work_event_details(row))
     return job
@@ -193,7 +213,11 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
             gangs.complete_nonzero_rank_job(txn, job, cmd)
             return {"published": False}
         gangs.stop_members_after_success(txn, job)
-    checkpoints.delete_item_checkpoints(txn, work)
+    # A partial result must not displace the replacement.
+    if job.replaced and not cmd.stopped and replacements.reinstate_job(txn, job):
+        job, work = txn.jobs.require(job.job), txn.work.require(job.work)
+    if not job.replaced:
+        checkpoints.delete_item_checkpoints(txn, work)
     now = txn.now_ms
     finished_job = txn.jobs.change(
         job.job,
@@ -202,7 +226,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         finished_at_ms=now,
         counts=cmd.counts,
         metrics=cmd.metrics,
-        outputs=cmd.outputs,
+        outputs=job.outputs if job.replaced else cmd.outputs,  # The item may still need a replaced job's checkpoints.
         exit_code=cmd.exit_code,
     )
     game_count = cmd.counts.get("games", 0)
@@ -214,6 +238,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     elif not cmd.stopped and not work.command:
         hung_jobs.record_longest_time_without_progress(txn, job)
         quarantine.halve_node_failure_count(txn, job.peer)
+    if job.replaced:
+        txn.jobs.change(job.job, actual=_STOPPED, reason="the result was discarded, because the job had been replaced")
+        return {"published": False}
     if work.status not in LIVE_WORK:
         # The work item was cancelled, so finish the job and discard its result.
         txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
@@ -277,6 +304,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
             error_class != "lost"
             and not is_excused
             and not job.gang
+            and not job.replaced
             and not txn.work.require(job.work).command
             and not quarantine.is_program_probably_at_fault(txn, job, error_class)
         ):
@@ -331,6 +359,23 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
     return _requeue_or_fail_item_of_ended_job(txn, job, "released", cmd.reason)
+
+
+def is_revocable(job: Job) -> bool:
+    """Return whether a job's program cannot have started, because its agent has not obtained the full lease."""
+    return bool(job.full_lease_ms)
+
+
+@handles(RevokeJob)
+def revoke_unstarted_job(txn: Txn, cmd: RevokeJob) -> None:
+    job = replacements.require_live_job_of_agent(txn, cmd.job, cmd.fence)
+    replacements.require_unreliable_node(txn, job)
+    if not is_revocable(job):
+        raise Refused(Code.CONFLICT, f"job {job.job!r} may have started on {job.peer}; wait until its lease expires")
+    item = txn.work.require(job.work)
+    if item.status in LIVE_WORK:
+        txn.work.change(item.work, replacements=(item.replacements or 0) + 1)
+    mark_lost(txn, job, f"{job.peer} became unreachable before the job started")
 
 
 @handles(StopJob)

@@ -43,7 +43,7 @@ def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> s
         usage.record_job_usage(txn, job)
         spending.record_job_spending(txn, job)
     work = txn.work.require(job.work)
-    if work.status not in LIVE_WORK:
+    if work.status not in LIVE_WORK or job.replaced:
         return work.status
     return apply_retry_policy(txn, job, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
 
@@ -53,9 +53,9 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
     work = txn.work.require(job.work)
     lacks_shared_memory = error_class == SHARED_MEMORY and txn.cluster.supports(SHARED_MEMORY_FAILURES)
     blameless = error_class in NO_PROGRAM_ERROR or lacks_shared_memory
-    is_free_kill = not blameless and _is_external_kill_within_allowance(txn, work)
-    resume = checkpoint_fallback.Judgement()
     ended_job = txn.jobs.require(job.job)
+    is_free_kill = not blameless and _is_external_kill_within_allowance(txn, work, ended_job)
+    resume = checkpoint_fallback.Judgement()
     if error_class == "user" and not was_stop_requested and not _was_killed_externally(ended_job):
         resume = checkpoint_fallback.judge_program_failure(txn, ended_job)
     # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
@@ -95,7 +95,7 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
             txn, count=len(set(failed_on)), errors=_format_errors_by_node(txn, work, failed_on)
         )
         txn.work.change(work.work, error_class=POISONED)
-    elif work.grants - work.grants_before >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
+    elif _count_own_assignments(work) >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
         failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=work.grants, reason=reason)
     if failure_reason:
         _fail_permanently(txn, work, failure_reason)
@@ -115,6 +115,11 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
     return WorkStatus.PENDING
 
 
+def _count_own_assignments(work: Work) -> int:
+    """Return an item's assignments since its last manual retry, without those that an unreliable node has caused."""
+    return work.grants - work.grants_before - (work.replacements or 0)
+
+
 def was_killed_with_node(txn: Txn, error_class: str, exit_code: int) -> bool:
     """Return whether a job was killed together with its shim, and its node does not hold the job responsible."""
     return error_class == "infrastructure" and exit_code == KILLED_EXIT_CODE and txn.cluster.supports(KILLED_SHIMS)
@@ -125,12 +130,12 @@ def _has_command_ended(work: Work, job: Job, blameless: bool) -> bool:
     return bool(work.command) and (bool(job.started_at_ms) or not blameless)
 
 
-def _is_external_kill_within_allowance(txn: Txn, work: Work) -> bool:
+def _is_external_kill_within_allowance(txn: Txn, work: Work, last_job: Job) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if not txn.cluster.supports(FREE_EXTERNAL_KILLS):
         return False
     jobs = _jobs_since_manual_retry(txn, work)
-    return _was_killed_externally(jobs[-1]) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
+    return _was_killed_externally(last_job) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
 
 
 def _jobs_since_manual_retry(txn: Txn, work: Work) -> list[Job]:
@@ -149,7 +154,7 @@ def _compute_backoff_step(txn: Txn, work: Work, error_class: str, failures: int,
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
     unrequested_exit = not was_stop_requested and error_class in ("infrastructure", "preempted", "stopped")
     if unrequested_exit and txn.cluster.supports(BLAMELESS_BACKOFF):
-        step = max(step, work.grants - work.grants_before - failures - FREE_REQUEUES)
+        step = max(step, _count_own_assignments(work) - failures - FREE_REQUEUES)
     return min(step, 20)
 
 

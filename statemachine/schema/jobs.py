@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     CODE_VERSIONS,
     GANGS,
     INPUT_WAITS,
+    JOB_REPLACEMENT,
     OUTPUT_UPLOADS,
     SPEED_MEASUREMENT,
     START_LEASES,
@@ -195,6 +196,8 @@ class Job(Struct, frozen=True, gc=False):
     input_transfer: Annotated[InputTransfer | UnsetType, SinceLevel(INPUT_WAITS)] = UNSET
     #: The last upload of an output. Unset if the job has waited for no upload, or only briefly for that of its games.
     output_upload: Annotated[OutputUpload | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
+    #: Whether the item continues without this job. The job keeps its lease, and its result counts if it is the first.
+    replaced: Annotated[bool | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -8,6 +8,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.feature_levels import (
     DEAD_NODE_RETENTION,
+    DISCONNECTED_VOTERS,
     DRAIN_START_TIMES,
     EPHEMERAL_NODES,
     FAILING_TASKS,
@@ -132,6 +133,8 @@ class Peer(Struct, frozen=True, gc=False):
     missing_libraries: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LEARNER_TUNING)] = UNSET
     #: The last error of each controller or other background task that keeps failing on the node.
     failing_tasks: Annotated[dict[str, str] | UnsetType, SinceLevel(FAILING_TASKS)] = UNSET
+    #: Whether the leader has lost its connection to this voter, which it notices before any heartbeat is missed.
+    disconnected: Annotated[bool | UnsetType, SinceLevel(DISCONNECTED_VOTERS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

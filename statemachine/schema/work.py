@@ -13,6 +13,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     COMMAND_RUNS,
+    JOB_REPLACEMENT,
     LARGE_TRAINING_WINDOWS,
     MODEL_REPRODUCTION,
     ORIGINS,
@@ -45,6 +46,9 @@ class WorkStatus(TextEnum):
 WORK_TRANSITIONS: frozenset[tuple[WorkStatus, WorkStatus]] = frozenset(
     {
         (WorkStatus.PENDING, WorkStatus.CLAIMED),
+        # A replaced job can return, also with its result.
+        (WorkStatus.PENDING, WorkStatus.RUNNING),
+        (WorkStatus.PENDING, WorkStatus.COMPLETED),
         (WorkStatus.PENDING, WorkStatus.CANCELLED),
         (WorkStatus.PENDING, WorkStatus.EXPIRED),
         (WorkStatus.CLAIMED, WorkStatus.RUNNING),
@@ -154,6 +158,10 @@ class Work(Struct, frozen=True, gc=False):
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
     #: The code for `reason`. Every cancelled item has one from feature level 6 on.
     reason_code: Annotated[ReasonCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET
+    #: The number of jobs since the last manual retry that were revoked or replaced because of an unreliable node.
+    replacements: Annotated[int | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
+    #: The replaced job to which the item has returned since its latest assignment, or empty.
+    reinstated_job: Annotated[str | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:
@@ -163,3 +171,8 @@ class Work(Struct, frozen=True, gc=False):
     @property
     def work(self) -> str:
         return self.spec.work
+
+
+def get_last_job_id(item: Work) -> str:
+    """Return the ID of the job that runs an item, or that ran it last. No job has that ID before an assignment."""
+    return item.reinstated_job or f"{item.work}.{item.grants}"

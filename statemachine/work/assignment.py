@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from statemachine.accounting import speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import GPU_JOB_CORES, START_LEASES
+from statemachine.feature_levels import GPU_JOB_CORES, JOB_REPLACEMENT, START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -230,8 +230,9 @@ def create_fenced_job(
     if not claim and txn.cluster.supports(START_LEASES):
         # A silent node may have started its job, so only a short lease makes it safe to requeue the item early.
         start_lease_ms = max(timing.start_within_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms)
-        if start_lease_ms < lease_ms:
-            lease_ms, full_lease_ms = start_lease_ms, lease_ms
+        # The agent must ask for the full lease before it starts the program. Until then, the job can be revoked.
+        if start_lease_ms < lease_ms or txn.cluster.supports(JOB_REPLACEMENT):
+            lease_ms, full_lease_ms = min(start_lease_ms, lease_ms), lease_ms
     job = Job(
         job=name,
         work=spec.work,
@@ -257,5 +258,7 @@ def create_fenced_job(
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)
+    if item.reinstated_job:
+        txn.work.change(spec.work, reinstated_job="")
     txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.work_event_details(spec))
     return job

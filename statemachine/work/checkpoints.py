@@ -16,7 +16,7 @@ from statemachine.feature_levels import CHECKPOINT_REPLICATION
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.checkpoints import CheckpointRecord, CheckpointStatus
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.types import Output
@@ -95,7 +95,7 @@ def delete_item_checkpoints(txn: Txn, work: Work) -> None:
 def _iterate_checkpoint_outputs(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
     """Yield the checkpoints listed by a work item's jobs, newest first, including deleted checkpoints."""
     per_job = None if state.cluster.supports(CHECKPOINT_REPLICATION) else 1
-    jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))
-    for job in filter(None, jobs):
+    job_ids = (f"{work.work}.{number}" for number in range(work.grants, 0, -1))
+    for job in filter(None, map(state.jobs.get, dict.fromkeys((get_last_job_id(work), *job_ids)))):
         outputs = {output.digest: output for output in job.outputs if output.kind == KIND}
         yield from ((job, output) for output in list(outputs.values())[:per_job])

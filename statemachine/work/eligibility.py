@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from msgspec import Struct
 
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -18,6 +19,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs, PeerFacts
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
 from statemachine.work.window import all_item_inputs
 
 #: Work types of which only one item per config may run at a time.
@@ -57,6 +59,9 @@ def find_item_obstacle(
             return Obstacle("dependency_missing", f"it depends on {name!r}, which does not exist")
         if dependency.status is not WorkStatus.COMPLETED:
             return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
+    for job in list_reinstatable_jobs(state, work):
+        if is_node_reliable(state.peers[job.peer]):
+            return Obstacle("job_returned", f"{job.peer} has returned, and still runs {job.job}")
     if spec.work_type in EXCLUSIVE_TYPES and count_live_jobs(spec.work_type, spec.config):
         return Obstacle(
             "exclusive", f"another {spec.work_type} job for {spec.config or 'no config'} is already running"
@@ -104,6 +109,8 @@ def find_node_obstacle(
         return Obstacle("peer_left", f"{peer.peer} has left: {peer.left}")
     if peer.status is not PeerStatus.ALIVE:
         return Obstacle(f"peer_{peer.status}", f"{peer.peer} is {peer.status}")
+    if not is_node_reliable(peer):
+        return Obstacle("peer_disconnected", f"the leader has no connection to {peer.peer}")
     if peer.draining:
         return Obstacle("draining", f"{peer.peer} is being drained: {peer.drain_reason or 'requested by an operator'}")
     if peer.held_until_ms:

@@ -72,6 +72,8 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
         reason=cmd.reason,
         error_class="",
     )
+    if item.replacements:
+        txn.work.change(item.work, replacements=0)
     if item.cleared or item.reason_code:
         txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET, reason_code=UNSET))
     checkpoints.reinstate_suspected_checkpoints(txn, item)  # The user may have fixed the program.

@@ -3,6 +3,7 @@
 pending -> claimed -> running -> completed
 pending -> cancelled | expired
 claimed, running -> pending              the job failed and attempts remain (see `retries`)
+pending -> running | completed           a replaced job has returned (see `replacements`)
 claimed, running -> failed               no attempts remain (see `retries`)
 failed, cancelled, expired -> pending    an operator retried the item (see `manual_retries`)
 """
@@ -295,10 +296,10 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
 
 
 def list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
-    """Return an item's live job, or the live members of its gang."""
+    """Return an item's live job, or the live members of its gang. Replaced jobs do not count."""
     job = txn.jobs.get(item.job)
     jobs = gang_members.list_gang_members(txn.jobs.rows, job) if job is not None else []
-    return [member for member in jobs if member.actual in LIVE_JOB]
+    return [member for member in jobs if member.actual in LIVE_JOB and not member.replaced]
 
 
 def _mark_cancelled(txn: Txn, cmd: CancelWork) -> Work:

@@ -89,7 +89,8 @@ def _check_gangs(state: State) -> None:
 
 
 def _check_work_and_jobs(state: State) -> None:
-    attempts = {(job.work, _first_job(job)) for job in state.jobs.values() if job.actual in LIVE_JOB}
+    current_jobs = [job for job in state.jobs.values() if job.actual in LIVE_JOB and not job.replaced]
+    attempts = {(job.work, _first_job(job)) for job in current_jobs}
     live = Counter(work for work, _ in attempts)
     assert all(n == 1 for n in live.values()), "an item has two live attempts"
     _check_gangs(state)
@@ -98,7 +99,10 @@ def _check_work_and_jobs(state: State) -> None:
     assert max(fences, default=0) <= state.cluster.fence
     for job in state.jobs.values():
         assert job.work in state.work, "a job outlived its item"
-        if job.actual in LIVE_JOB:
+        if job.replaced:
+            origin = state.work[job.work].origin
+            assert not origin or origin.creator == "pipeline", "the job of a user was replaced"
+        elif job.actual in LIVE_JOB:
             assert state.work[job.work].job == _first_job(job)
     names: Counter[str] = Counter()
     for key, row in state.work.items():
@@ -244,9 +248,11 @@ def check_indexes(state: State) -> None:
     assert {s: n for s, n in index.work_by_status.items() if n} == Counter(w.status for w in state.work.values())
     assert {s: n for s, n in index.peers_by_status.items() if n} == Counter(p.status for p in state.peers.values())
     live = [j for j in state.jobs.values() if j.actual in LIVE_JOB]
-    assert index.count_live_jobs_by_type() == Counter(j.work_type for j in live)
     assert index.total_live_jobs == len(live)
-    assert Counter({(t, c): g.live for t, c, g in index.groups()}) == Counter((j.work_type, j.config) for j in live)
+    assert index.replaced_jobs == {job.job for job in live if job.replaced}
+    current = [job for job in live if not job.replaced]
+    assert index.count_live_jobs_by_type() == Counter(j.work_type for j in current)
+    assert Counter({(t, c): g.live for t, c, g in index.groups()}) == Counter((j.work_type, j.config) for j in current)
     open_work = [w for w in state.work.values() if w.status in OPEN_WORK]
     assert index.readers == Counter(digest for w in open_work for digest in w.reads)
     kept = [{*w.kept, *w.reads} for w in state.work.values() if w.kept]

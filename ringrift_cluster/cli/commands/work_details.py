@@ -12,7 +12,7 @@ from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.protocol.work import WorkView
 from statemachine.commands.origins import Creator
-from statemachine.schema.work import WorkStatus
+from statemachine.schema.work import WorkStatus, get_last_job_id
 
 #: More inputs than this are counted instead of being listed.
 MAX_LISTED_INPUTS = 4
@@ -29,7 +29,7 @@ def format_work_item_details(
     cause, *other_reasons = format_explanation(value.why)
     last_reason = get_first_line(item.reason)
     rank_option = " [--rank N]" if value.members else ""
-    log_command = f"`ringrift-node logs {spec.work}.{item.grants}{rank_option}`" if item.grants else ""
+    log_command = f"`ringrift-node logs {get_last_job_id(item)}{rank_option}`" if item.grants else ""
     has_failed = item.status is WorkStatus.FAILED
     provenance = (
         format_provenance_lines(value.derivation, value.names, item.finished_at_ms or clock_ms, value.currency)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.evaluation.verdict_checks import (
-    MAX_TRIED_NODES,
-    find_usable_nodes,
-)
+from ringrift_cluster.controllers.evaluation.verdict_checks import MAX_TRIED_NODES, find_usable_nodes
 from ringrift_cluster.scheduler.evaluation_nodes import (
     find_nodes_with_games,
     find_suitable_nodes,
@@ -16,7 +13,7 @@ from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.jobs.retries import POISONED
 from statemachine.reasons import get_item_reason_code
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import Work, WorkStatus, get_last_job_id
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import ReasonCode
@@ -30,7 +27,7 @@ MAX_ERROR_CHARS = 1_024
 
 def get_full_error(state: State, item: Work) -> str:
     """Return why an item ended without a result. An item that failed on many nodes quotes only a part of each error."""
-    job = state.jobs.get(f"{item.work}.{item.grants}")
+    job = state.jobs.get(get_last_job_id(item))
     if item.error_class == POISONED and job is not None:
         return f"it failed on {format_node_names(sorted(set(item.failed_on)))}: {job.error[:MAX_ERROR_CHARS]}"
     return item.reason or item.status

@@ -43,7 +43,7 @@ from statemachine.errors import Code, Rejected
 from statemachine.generated_ids import build_ssh_tournament_item_id, read_ssh_tournament_run_id
 from statemachine.replica import Consistency
 from statemachine.schema.peers import SSH
-from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Needs
@@ -236,7 +236,7 @@ def _count_wins_draws_losses(state: State, item: Work) -> dict[str, int]:
 
 
 def _build_work_item_status_view(state: State, item: Work) -> ItemState:
-    job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
+    job = state.jobs.get(item.job) or state.jobs.get(get_last_job_id(item))
     games = _parse_int_param(item, "games")
     host = job.peer if job else ""
     reason = item.reason if item.status is not WorkStatus.COMPLETED else ""

@@ -14,9 +14,12 @@ from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ConcludeGauntlet2, ResumeGauntlet
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import (
+    ReinstateJob,
+    ReplaceJob,
     ReportCheckpointProblem,
     ReportInputTransfer,
     ReportOutputUpload,
+    RevokeJob,
     StartOutputUpload,
 )
 from statemachine.commands.matches import VoidNodeMatches
@@ -110,6 +113,7 @@ def test_every_gated_command_has_a_description() -> None:
         ConcludeGauntlet2,
         ResizeConfig,
         SkipCandidate,
+        *(RevokeJob, ReplaceJob, ReinstateJob),
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     of_agents |= {ReportOutputUpload, StartOutputUpload}

@@ -1,0 +1,136 @@
+"""Moves work away from unreliable nodes, and chooses between a replaced job and its replacement if the node returns.
+
+    a job that has not started    is revoked as soon as its node is unreliable
+    a started pipeline job        is replaced when its node is suspect, because a restarting voter keeps its jobs
+    a started job of a user       keeps its item until its lease expires
+
+Self-play needs no replacement, because any other self-play item serves as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from statemachine.commands import Command
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob, RevokeJob, StopJob
+from statemachine.commands.origins import Purpose
+from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.jobs.lifecycle import is_revocable
+from statemachine.jobs.replacements import may_run_twice
+from statemachine.nodes.reliability import is_node_reliable
+from statemachine.origins import has_purpose
+from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
+from statemachine.schema.peers import PeerStatus
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.work.gang_members import list_gang_members
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
+
+#: The built-in programs write only to their job directories, so two of them can overlap.
+BUILTIN_PROGRAM_PREFIX = "executors.workloads."
+
+
+def replace_jobs_of_unreliable_nodes(state: State) -> list[Command]:
+    """Requeue unstarted jobs and pipeline jobs of unreachable nodes, and keep the better job if they return."""
+    if not state.cluster.supports(JOB_REPLACEMENT):
+        return []
+    return [*_plan_replacements(state), *_plan_returns(state)]
+
+
+def is_replaceable_item(item: Work) -> bool:
+    """Return whether the `replace_jobs` of its config applies to an item."""
+    return may_run_twice(item) and not has_purpose(item, Purpose.SELFPLAY)
+
+
+def is_replacement_enabled(state: State, item: Work) -> bool:
+    config = state.config(item.spec.config)
+    if config is not None and config.replace_jobs is not None:
+        return config.replace_jobs
+    template = state.template(item.spec.template)
+    if template is None or template.project:
+        return False
+    return any(argument.startswith(BUILTIN_PROGRAM_PREFIX) for argument in template.argv)
+
+
+def _plan_replacements(state: State) -> Iterator[Command]:
+    for node_name, job_ids in state.index.live_jobs.items():
+        node = state.peers.get(node_name)
+        if node is None or is_node_reliable(node):
+            continue
+        for job in map(state.jobs.__getitem__, job_ids):
+            if is_revocable(job):
+                yield RevokeJob(job.job, job.fence)
+            elif _needs_replacement(state, job):
+                yield ReplaceJob(job.job, job.fence)
+
+
+def _needs_replacement(state: State, job: Job) -> bool:
+    item = state.work[job.work]
+    if job.replaced or job.claim or not is_replaceable_item(item) or not is_replacement_enabled(state, item):
+        return False
+    # The other members of a gang have been asked to stop, and rank 0 may still save a checkpoint.
+    live_members = (member for member in list_gang_members(state.jobs, job) if member.actual in LIVE_JOB)
+    return all(state.peers[member.peer].status is not PeerStatus.ALIVE for member in live_members)
+
+
+def _plan_returns(state: State) -> Iterator[Command]:
+    # After a reinstatement, the item's other replaced jobs must be compared with that job, in the next pass.
+    reinstated_items: set[str] = set()
+    for job in map(state.jobs.__getitem__, sorted(state.index.replaced_jobs)):
+        if job.desired is Desired.STOP or job.work in reinstated_items:
+            continue
+        command = _decide_on_replaced_job(state, job)
+        if isinstance(command, ReinstateJob):
+            reinstated_items.add(job.work)
+        if command is not None:
+            yield command
+
+
+def _decide_on_replaced_job(state: State, job: Job) -> Command | None:
+    item, node = state.work[job.work], state.peers[job.peer]
+    if job not in list_reinstatable_jobs(state, item):
+        return StopJob(job.job, job.fence, "the job was replaced, and its work item no longer needs it")
+    if not is_node_reliable(node):
+        return None
+    replacement = state.jobs.get(item.job)
+    if replacement is None or replacement.actual is not Actual.RUNNING:
+        return ReinstateJob(job.job, job.fence)
+    # A node that has just returned may yet report its progress, or that the job's processes are gone.
+    returned_at_ms = max(node.joined_at_ms, node.flaps_at_ms)
+    if node.heard_at_ms - returned_at_ms < state.timing.heartbeat_ms // 2:
+        return None
+    if not _is_heard_on_time(state, job) or not _is_heard_on_time(state, replacement):
+        return None
+    if _is_further_along(state, job, replacement):
+        return ReinstateJob(job.job, job.fence)
+    return StopJob(job.job, job.fence, f"the job's replacement on {replacement.peer} is further along")
+
+
+def _is_heard_on_time(state: State, job: Job) -> bool:
+    """A job must not be stopped in favor of a job whose node is about to become suspect."""
+    if job.claim:
+        return True
+    node = state.peers[job.peer]
+    return is_node_reliable(node) and state.now_ms - node.heard_at_ms <= state.timing.heartbeat_ms
+
+
+def _is_further_along(state: State, job: Job, replacement: Job) -> bool:
+    if job.actual is not Actual.RUNNING:
+        return False
+    if replacement.desired is Desired.STOP:
+        return True
+    if job.output_upload or replacement.output_upload:
+        return not replacement.output_upload
+    # A resumed program may count from zero, so the remainders are compared.
+    if counter := min(job.total.keys() & replacement.total.keys(), default=""):
+        return _count_remainder(job, counter) <= _count_remainder(replacement, counter)
+    return _measure_run_time_ms(state, job) >= _measure_run_time_ms(state, replacement)
+
+
+def _count_remainder(job: Job, counter: str) -> int:
+    return job.total[counter] - job.counts.get(counter, 0)
+
+
+def _measure_run_time_ms(state: State, job: Job) -> int:
+    """Return how long a job has run, including the time that its checkpoint contains."""
+    return state.now_ms - job.started_at_ms + (job.resumed.run_ms if job.resumed else 0)

@@ -1,0 +1,19 @@
+"""Finds the replaced jobs to which a work item can return. See `statemachine.jobs.replacements`."""
+
+from __future__ import annotations
+
+from statemachine.schema.jobs import Desired, Job
+from statemachine.schema.work import OPEN_WORK, Work
+from statemachine.state import State
+
+
+def list_reinstatable_jobs(state: State, item: Work) -> list[Job]:
+    """Return the replaced jobs of an unfinished item that may still be running, oldest first.
+
+    A job from before a manual retry does not count, because the operator may have changed the program.
+    """
+    if not item.replacements or item.status not in OPEN_WORK:
+        return []
+    jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants_before + 1, item.grants + 1))
+    # A job that has ended has the desired state `stop`.
+    return [job for job in jobs if job.replaced and job.desired is Desired.RUN]
