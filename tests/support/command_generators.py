@@ -177,6 +177,7 @@ from tests.support.command_histories import generate_command_runs
 from tests.support.deletions import generate_deletion_commands
 from tests.support.gangs import gang_commands
 from tests.support.growth_histories import generate_growth_commands
+from tests.support.replacements import generate_replacement_commands
 from tests.support.state_machine import (
     add_work,
     build_pair_result,
@@ -759,4 +760,5 @@ LEVEL_4_MAKERS = (
     gang_commands,
     generate_deletion_commands,
     generate_growth_commands,
+    generate_replacement_commands,
 )
