@@ -17,6 +17,7 @@ from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import build_accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
+from ringrift_cluster.controllers.health.voter_connections import report_voter_connections_forever
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, rejoin
@@ -113,6 +114,7 @@ class NodeAssembly:
         yield VoterTunnel(services)
         yield NodeComponent(metrics=replica.counters.metrics)
         yield SupervisedTask("heartbeats", heartbeats.run)
+        yield SupervisedTask("voter connections", partial(report_voter_connections_forever, replica))
         yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
         yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")

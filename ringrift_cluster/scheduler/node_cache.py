@@ -32,8 +32,9 @@ from ringrift_cluster.scheduler.node_selection import (
 )
 from ringrift_cluster.scheduler.training_placement import compute_reservation_offer
 from statemachine.jobs import quarantine
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.jobs import Job
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Needs
 
@@ -202,13 +203,14 @@ def _collect_gpu_config_weights(state: State) -> Mapping[str, int]:
 
 
 def _is_schedulable(peer: Peer) -> bool:
-    return peer.status is PeerStatus.ALIVE and not peer.draining
+    return is_node_reliable(peer) and not peer.draining
 
 
 def _have_same_scheduling_fields(a: Peer, b: Peer) -> bool:
     """Return whether two records of a node are equivalent for scheduling. Heartbeats also update unrelated fields."""
     return a is b or (
         a.facts is b.facts
+        and is_node_reliable(a) == is_node_reliable(b)
         and a.status is b.status
         and a.incarnation == b.incarnation
         and a.draining is b.draining

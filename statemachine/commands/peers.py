@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, FAILING_TASKS, NODE_PROBLEMS
+from statemachine.feature_levels import BASE_LEVEL, DISCONNECTED_VOTERS, EPHEMERAL_NODES, FAILING_TASKS, NODE_PROBLEMS
 from statemachine.types import Beat, Id, Natural, NodeProblem, PeerFacts, Scope, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -73,6 +73,18 @@ class VouchForPeer(BaseCommand, frozen=True, tag="peer.vouch"):
     peer: Id
     incarnation: Natural
     by: Id
+
+
+class ReportPeerConnection(BaseCommand, frozen=True, tag="peer.connection"):
+    """Record that the leader has lost or regained its connection to a voter, or to the gateway of an SSH host."""
+
+    required_level = DISCONNECTED_VOTERS
+    required_scope = Scope.ADMIN
+    feature = None
+
+    peer: Id
+    incarnation: Natural
+    disconnected: bool
 
 
 class LeavePeer(BaseCommand, frozen=True, tag="peer.leave"):

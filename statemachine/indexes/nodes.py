@@ -29,6 +29,8 @@ class PeerIndexes:
         self.draining_or_dead: set[str] = set()
         #: Nodes that are not alive, and whose absence is not a fault.
         self.departed: set[str] = set()
+        #: Nodes to which the leader has lost its connection, regardless of their status.
+        self.disconnected: set[str] = set()
         #: Nodes that report files belonging to another cluster.
         self.with_orphans: set[str] = set()
         #: Nodes that report problems of their own, regardless of their status.
@@ -54,6 +56,7 @@ class PeerIndexes:
             (self.with_own_disk, new is not None and not new.ephemeral and new.role != SSH),
             (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
             (self.departed, new is not None and new.status is not PeerStatus.ALIVE and new.may_be_absent),
+            (self.disconnected, new is not None and bool(new.disconnected)),
             (self.with_orphans, new is not None and bool(new.orphans)),
             (self.with_problems, new is not None and bool(new.problems or new.failing_tasks)),
         ):

@@ -31,6 +31,7 @@ from statemachine.commands.peers import (
     RecordHeartbeats,
     RemovePeer,
     ReportNodeProblems,
+    ReportPeerConnection,
     VouchForPeer,
 )
 from statemachine.errors import Code, Refused
@@ -109,6 +110,8 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         txn.peers.change(cmd.peer, idle_gpus=())
     if existing is not None and existing.missing_libraries:
         txn.peers.change(cmd.peer, missing_libraries=())
+    if existing is not None and existing.disconnected:
+        txn.peers.change(cmd.peer, disconnected=False)
     if existing is not None and existing.ephemeral:
         txn.peers.change(cmd.peer, ephemeral=False)
         tokens.set_whether_node_id_is_reusable(txn, cmd.peer, reclaimable=False)
@@ -231,6 +234,12 @@ def record_suspect_reached_by_other_node(txn: Txn, cmd: VouchForPeer) -> bool:
         return False
     txn.peers.change(cmd.peer, vouched_at_ms=txn.now_ms)
     return True
+
+
+@handles(ReportPeerConnection)
+def record_connection_to_leader(txn: Txn, cmd: ReportPeerConnection) -> None:
+    _require_incarnation(txn, cmd.peer, cmd.incarnation, "the connection report")
+    txn.peers.change(cmd.peer, disconnected=cmd.disconnected)
 
 
 @handles(LeavePeer)

@@ -133,7 +133,7 @@ class Peer(Struct, frozen=True, gc=False):
     missing_libraries: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LEARNER_TUNING)] = UNSET
     #: The last error of each controller or other background task that keeps failing on the node.
     failing_tasks: Annotated[dict[str, str] | UnsetType, SinceLevel(FAILING_TASKS)] = UNSET
-    #: Whether the leader has lost its connection to this voter, which it notices before any heartbeat is missed.
+    #: Whether the leader has lost its connection to this voter, or to the voter that is this SSH host's gateway.
     disconnected: Annotated[bool | UnsetType, SinceLevel(DISCONNECTED_VOTERS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:

@@ -86,6 +86,7 @@ from statemachine.commands.peers import (
     RecordHeartbeats,
     RemovePeer,
     ReportNodeProblems,
+    ReportPeerConnection,
     VouchForPeer,
 )
 from statemachine.commands.plans import (
@@ -133,6 +134,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     CONFIG_CONTROLS,
+    DISCONNECTED_VOTERS,
     FAILING_TASKS,
     GAME_STATISTICS,
     INDEPENDENT_STAGES,
@@ -680,6 +682,13 @@ def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
             yield RegisterOrphan2(training_state, 5, "training-state", (name,), config, origin=Origin(origin.seq))
 
 
+def _connections(state: State, rng: random.Random) -> Iterator[Command]:
+    if state.cluster.supports(DISCONNECTED_VOTERS) and (node := state.peers.get(rng.choice(PEERS))):
+        yield ReportPeerConnection(node.peer, node.incarnation, disconnected=True)
+        if rng.random() < 0.9:
+            yield ReportPeerConnection(node.peer, node.incarnation, disconnected=False)
+
+
 def _reviews(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(NODE_REVIEWS):
         return
@@ -746,6 +755,7 @@ LEVEL_3_MAKERS = (_origins, _branches, _populations)
 LEVEL_4_MAKERS = (
     _checkpoints,
     _config_controls,
+    _connections,
     _independent_stages,
     _node_problems,
     _input_transfers,

@@ -25,7 +25,7 @@ from statemachine.commands.jobs import (
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel, SkipCandidate
 from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
-from statemachine.commands.peers import JoinEphemeralPeer, ReportNodeProblems
+from statemachine.commands.peers import JoinEphemeralPeer, ReportNodeProblems, ReportPeerConnection
 from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, StartPlan
 from statemachine.commands.populations import EndRound
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
@@ -113,6 +113,7 @@ def test_every_gated_command_has_a_description() -> None:
         ConcludeGauntlet2,
         ResizeConfig,
         SkipCandidate,
+        ReportPeerConnection,
         *(RevokeJob, ReplaceJob, ReinstateJob),
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
