@@ -11,13 +11,14 @@ from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
+from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken
+from statemachine.errors import Done
 from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
-from statemachine.types import Beat
+from statemachine.types import Beat, JobProgress
 from statemachine.work.shared_memory import SHARED_MEMORY
 from tests.simulation.cluster.checkpoints import LOAD_ERROR, Checkpoints
 from tests.simulation.cluster.findings import Rule
@@ -55,13 +56,26 @@ class Agents:
         self.kill_observers: list[Callable[[Job, Work, bool], None]] = []
 
     def step(self) -> None:
+        for machine in self._world.machines.values():
+            if machine.is_cut_off:
+                self.run_programs_offline(machine)
         machines = [machine for machine in list(self._world.machines.values()) if machine.is_reachable]
         connected = [machine for machine in machines if self._connect(machine)]
         if connected:
             self._cluster.apply(RecordHeartbeats(tuple(map(self._build_heartbeat, connected))))
         for machine in connected:
+            machine.heard_at_ms = self._world.now_ms
             self._reconcile_jobs(machine)
         self._storage.run_services(connected)
+
+    def run_programs_offline(self, machine: Machine) -> None:
+        """Run one step on a node that cannot reach a leader. The node collects the results when it returns."""
+        silent_ms = self._world.now_ms - machine.heard_at_ms
+        for name, process in list(machine.processes.items()):
+            if silent_ms >= process.lease_ms:
+                del machine.processes[name]
+            elif not machine.is_frozen:
+                process.remaining_ms = max(process.remaining_ms - STEP_MS, 0)
 
     def hand_over(self, machine: Machine) -> None:
         """Stop a node's jobs, upload its last copies and leave, as an ephemeral node does on SIGTERM."""
@@ -171,19 +185,41 @@ class Agents:
         if machine.defect is Defect.HANGS:
             return
         if not self._fetch_inputs(machine, job) or not self._fetch_code(machine, job):
+            self._extend_lease_during_download(machine, job)
             return
         checkpoint = job.gang.checkpoint if job.gang and job.gang.ready else self.checkpoints.fetch(machine, job)
         if checkpoint is None:
+            self._extend_lease_during_download(machine, job)
             return
         if job.gang and not job.gang.may_start:
             if not job.gang.ready:
                 self._cluster.apply(ReportMemberReady(job.job, job.fence, checkpoint, "127.0.0.1", 29400))
             return
+        if self._acquire_full_lease(job):
+            self._start_program(machine, job, checkpoint)
+
+    def _extend_lease_during_download(self, machine: Machine, job: Job) -> None:
+        """Ask for the full lease after three quarters of the start lease, if the node is receiving any file."""
+        overdue_ms = self._world.state.now_ms - job.granted_at_ms - job.lease_ms * 3 // 4
+        if 0 <= overdue_ms < STEP_MS and any(flow.target is machine for flow in self._storage.network.list_flows()):
+            self._acquire_full_lease(job)
+
+    def _acquire_full_lease(self, job: Job) -> bool:
+        """Return whether a job's program may start. The cluster can revoke a job that has only its start lease."""
+        if not job.full_lease_ms:
+            return True
+        (response,) = self._cluster.apply(RenewJobs((JobProgress(job.job, job.fence),)))
+        return isinstance(response, Done) and response.value == {"over": [], "stop": []}
+
+    def _start_program(self, machine: Machine, job: Job, checkpoint: str) -> None:
         duration_ms = self._programs.draw_duration_ms(job)
         self.checkpoints.restore(job, checkpoint)
         if self._cluster.accepts(ReportJob(job.job, job.fence, "running")):
             del machine.preparations[job.job]
-            machine.processes[job.job] = Process(job.fence, duration_ms, duration_ms // (2 if checkpoint else 1))
+            remaining_ms = duration_ms // (2 if checkpoint else 1)
+            machine.processes[job.job] = Process(
+                job.fence, duration_ms, remaining_ms, job.full_lease_ms or job.lease_ms
+            )
             for observe in self.start_observers:
                 observe(job)
 

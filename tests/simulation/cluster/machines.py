@@ -63,6 +63,8 @@ class Process:
     fence: int
     total_ms: int
     remaining_ms: int
+    #: The time without an acknowledged heartbeat after which the program is killed.
+    lease_ms: int
 
 
 @dataclass
@@ -96,6 +98,10 @@ class Machine:
     is_on: bool = True
     #: Whether the machine has lost its network. Unlike a power failure, this does not restart its node.
     is_cut_off: bool = False
+    #: Whether the machine's programs pause while it is cut off.
+    is_frozen: bool = False
+    #: When the cluster last acknowledged a heartbeat.
+    heard_at_ms: int = 0
     #: Whether the node accepts no connections, so that it must upload its files.
     is_behind_nat: bool = False
     #: The bandwidth that all transfers of the machine share, or 0 if a transfer takes no time.
