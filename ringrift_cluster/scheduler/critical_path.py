@@ -11,10 +11,10 @@ from statemachine import generated_ids
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import get_test_origin, has_purpose
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -131,7 +131,7 @@ def _does_gating_match_have_minimum_jobs(state: State, gauntlet: Gauntlet, item:
         if other_item.status not in LIVE_WORK or name == item.work:
             continue
         node = state.peers.get(state.jobs[other_item.job].peer)
-        if node is not None and node.status is not PeerStatus.ALIVE:
+        if node is not None and not is_node_reliable(node):
             continue
         job_count += 1
         games_param = other_item.spec.params.get("games", "")

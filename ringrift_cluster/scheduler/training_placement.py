@@ -5,6 +5,8 @@ starts when the running jobs finish. An overdue training job also accepts a weak
 `preemption` stops the self-play jobs on the reserved GPU. The reservation depends only on the cluster state, and
 stopping jobs count as finished, so every pass chooses the same resources until training starts.
 
+The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`).
+
 Any other work item gets a reservation only when a smaller item is about to overtake it. The item waits for the fewest
 jobs, of any type, that free enough capacity. None of these jobs is stopped.
 
@@ -23,6 +25,7 @@ from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
+from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, NodeOfferCache, build_placeholder_job
 from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
@@ -64,6 +67,8 @@ class ReservationRequirements(NamedTuple):
     missing_programs: tuple[str, ...] = ()
     #: If true, the item displaces only self-play jobs, which may be stopped. If false, it waits for jobs of any type.
     preempts: bool = True
+    #: Whether the displaced jobs are stopped at once, so that it does not matter which of them would finish first.
+    stops_at_once: bool = False
 
 
 def reserve_resources_for_training(
@@ -71,9 +76,10 @@ def reserve_resources_for_training(
 ) -> list[tuple[Work, Allocation]]:
     """Return each config's first runnable training item and its allocation, until training exceeds its fair share.
 
-    Starving gangs of any work type come first.
+    Interrupted items and starving gangs of any work type come first.
     """
-    reservations = _reserve_nodes_for_starving_gangs(state, offers, balance)
+    reservations = _reserve_resources_for_interrupted_items(state, offers, balance)
+    reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, [item for item, _ in reservations])
     served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
@@ -96,7 +102,7 @@ def reserve_resources_for_training(
             if not _is_ready_to_run(state, item, is_unavailable):
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
-            waits = not is_training_overdue(state, item) and state.timing.yield_after_ms > 0
+            waits = not is_overdue(state, item) and state.timing.yield_after_ms > 0
             demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
@@ -148,12 +154,36 @@ def _add_reservation_to_planned_jobs(
         balance.charge_job(planned)
 
 
-def _reserve_nodes_for_starving_gangs(
+def _reserve_resources_for_interrupted_items(
     state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
+) -> list[tuple[Work, Allocation]]:
+    """Reserve free resources, or else those of self-play. Shares do not apply, since each item has had its turn."""
+    reservations = []
+    is_unavailable = partial(availability.is_artifact_unavailable, state)
+    stops_at_once = state.timing.yield_after_ms > 0
+    for item in list_interrupted_items(state):
+        spec = item.spec
+        if not _is_ready_to_run(state, item, is_unavailable):
+            continue
+        needs = state.resource_needs(spec)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        demand = ReservationRequirements(
+            spec.work_type, needs, waits=False, missing_programs=missing_programs, stops_at_once=stops_at_once
+        )
+        allocation = find_best_reservation(state, offers, demand, item)
+        if allocation is not None:
+            reservations.append((item, allocation))
+            _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
+    return reservations
+
+
+def _reserve_nodes_for_starving_gangs(
+    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance, served_items: list[Work]
 ) -> list[tuple[Work, Allocation]]:
     """Reserve nodes for the gangs that have waited too long, oldest first. A gang that can never fit gets none."""
     reservations: list[tuple[Work, Allocation]] = []
-    exclusive_queues: set[tuple[str, str]] = set()
+    served_specs = (item.spec for item in served_items)
+    exclusive_queues = {(spec.work_type, spec.config) for spec in served_specs if spec.work_type in EXCLUSIVE_TYPES}
     unmet: set[ReservationRequirements] = set()
     is_unavailable = partial(availability.is_artifact_unavailable, state)
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
@@ -163,7 +193,7 @@ def _reserve_nodes_for_starving_gangs(
         demand = ReservationRequirements(
             spec.work_type, needs, waits=False, missing_programs=missing_programs, preempts=False
         )
-        if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
+        if demand in unmet or (spec.work_type, spec.config) in exclusive_queues or item in served_items:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
         is_over_share = balance.are_work_type_and_config_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
@@ -195,7 +225,7 @@ def _iter_starving_gangs(state: State) -> Iterator[Work]:
             continue
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
-            has_waited = state.now_ms - item.ready_at_ms >= GANG_STARVATION_MS or is_training_overdue(state, item)
+            has_waited = state.now_ms - item.ready_at_ms >= GANG_STARVATION_MS or is_overdue(state, item)
             if has_waited and state.resource_needs(item.spec).nodes > 1:
                 yield item
 
@@ -208,10 +238,14 @@ def _has_gang_item(state: State, group: WorkGroup) -> bool:
     return False
 
 
-def is_training_overdue(state: State, item: Work) -> bool:
-    """Return whether a training item has waited longer than `timing.yield_after_ms`. A setting of 0 disables this."""
+def is_overdue(state: State, item: Work) -> bool:
+    """Return whether an item may stop self-play: it was interrupted, or is training and has waited too long."""
     max_wait_ms = state.timing.yield_after_ms
-    if not max_wait_ms or item.spec.work_type not in WHOLE_GPU_TYPES:
+    if not max_wait_ms:
+        return False
+    if is_interrupted(state, item):
+        return True
+    if item.spec.work_type not in WHOLE_GPU_TYPES:
         return False
     waiting_since_ms = max(item.created_at_ms, item.ready_at_ms)
     return state.now_ms - waiting_since_ms >= max_wait_ms
@@ -290,19 +324,9 @@ def _compute_offer_after_jobs_finish(
         newest_fence = max((job.fence for job in jobs), default=0)
         return training_count, len(jobs), newest_fence
 
-    def list_remaining_jobs(finished_jobs: Iterable[Job]) -> list[Job]:
-        finished_names = {job.job for job in finished_jobs}
-        return [job for job in node_jobs if job.job not in finished_names]
-
-    def list_jobs_blocking_gpu(uuid: str) -> list[Job]:
-        gpu_jobs = [job for job in displaceable if uuid in job.gpus]
-        for count in range(len(gpu_jobs)):
-            remaining_jobs = list_remaining_jobs(gpu_jobs[:count])
-            if uuid in list_schedulable_free_gpus(peer, work_type, needs, remaining_jobs, limits):
-                return gpu_jobs[:count]
-        return gpu_jobs
-
-    blocking_jobs = {uuid: list_jobs_blocking_gpu(uuid) for uuid in free_gpus}
+    blocking_jobs = {
+        uuid: _list_jobs_blocking_gpu(state, demand, peer, node_jobs, displaceable, uuid) for uuid in free_gpus
+    }
     best_first = sorted(free_gpus, key=lambda uuid: (compute_waiting_cost(blocking_jobs[uuid]), uuid))
     gpus = tuple(best_first[: needs.gpus])
     awaited_jobs: dict[str, Job] = {}
@@ -310,7 +334,7 @@ def _compute_offer_after_jobs_finish(
         for job in blocking_jobs[uuid]:
             awaited_jobs[job.job] = job
     while obstacle := find_placement_obstacle(
-        peer, work_type, needs, list_remaining_jobs(awaited_jobs.values()), limits
+        peer, work_type, needs, _list_remaining_jobs(node_jobs, awaited_jobs.values()), limits
     ):
         candidates = [job for job in displaceable if job.job not in awaited_jobs]
         resource_users = (job for job in candidates if _job_uses_resource(job, obstacle.code))
@@ -323,6 +347,25 @@ def _compute_offer_after_jobs_finish(
     power = rate_gpus_of_node(peer)
     total_power = sum(power[uuid] for uuid in gpus)
     return NodeOffer(gpus, jobs, (*compute_waiting_cost(jobs), -total_power))
+
+
+def _list_remaining_jobs(node_jobs: Sequence[Job], finished_jobs: Iterable[Job]) -> list[Job]:
+    finished_names = {job.job for job in finished_jobs}
+    return [job for job in node_jobs if job.job not in finished_names]
+
+
+def _list_jobs_blocking_gpu(
+    state: State, demand: ReservationRequirements, peer: Peer, node_jobs: Sequence[Job], ordered: list[Job], uuid: str
+) -> list[Job]:
+    """Return the first of the `ordered` jobs on a GPU, as many as must end before the demand fits there."""
+    gpu_jobs = [job for job in ordered if uuid in job.gpus]
+    if demand.work_type in WHOLE_GPU_TYPES:
+        return gpu_jobs
+    for count in range(len(gpu_jobs)):
+        remaining_jobs = _list_remaining_jobs(node_jobs, gpu_jobs[:count])
+        if uuid in list_schedulable_free_gpus(peer, demand.work_type, demand.needs, remaining_jobs, state.limits):
+            return gpu_jobs[:count]
+    return gpu_jobs
 
 
 def _job_uses_resource(job: Job, resource: str) -> bool:
@@ -341,7 +384,7 @@ def _compute_offer_with_preemption(
     preemptible: list[Job],
     free_gpus: list[str],
 ) -> NodeOffer | None:
-    """Choose the strongest of the `free_gpus` for a training job, and the self-play jobs that must finish first."""
+    """Choose the strongest of the `free_gpus` for an item, and the self-play jobs that must finish first."""
     work_type, needs, limits = demand.work_type, demand.needs, state.limits
     power = rate_gpus_of_node(peer)
 
@@ -354,25 +397,22 @@ def _compute_offer_with_preemption(
         delays_overdue_training = not demand.waits and stop_count > 0
         power_bucket = gpu_power.bit_length()
         wastes_gpus = bool(peer.facts.gpus) and not needs.gpus
-        newest_fence = max((job.fence for job in jobs), default=0)
-        return delays_overdue_training, -power_bucket, wastes_gpus, stop_count, newest_fence, -gpu_power
+        age_rank = max((job.fence for job in jobs), default=0)
+        if demand.stops_at_once:
+            # The tie goes to the node that has the most inputs.
+            age_rank = bool(jobs)
+        return delays_overdue_training, -power_bucket, wastes_gpus, stop_count, age_rank, -gpu_power
 
-    gpu_costs = {}
-    for uuid in free_gpus:
-        gpu_jobs = [job for job in preemptible if uuid in job.gpus]
-        gpu_costs[uuid] = compute_cost(power[uuid], gpu_jobs)
-    best_first = sorted(free_gpus, key=lambda uuid: (gpu_costs[uuid], uuid))
+    # Displace jobs that are already stopping, then the newest, which lose the least work.
+    ordered = sorted(preemptible, key=lambda job: (job.desired is Desired.RUN, -job.fence))
+    blocking_jobs = {uuid: _list_jobs_blocking_gpu(state, demand, peer, node_jobs, ordered, uuid) for uuid in free_gpus}
+    best_first = sorted(free_gpus, key=lambda uuid: (compute_cost(power[uuid], blocking_jobs[uuid]), uuid))
     gpus = tuple(best_first[: needs.gpus])
-    displaced = [job for job in preemptible if set(gpus) & set(job.gpus)]
+    displaced = [job for job in preemptible if any(job in blocking_jobs[uuid] for uuid in gpus)]
 
-    # If CPU slots or RAM are also short, displace jobs that are already stopping, then the newest, which lose the least
-    # work.
-    candidates = [job for job in preemptible if job not in displaced]
-    candidates.sort(key=lambda job: (job.desired is Desired.RUN, -job.fence))
-    while True:
-        remaining_jobs = [job for job in node_jobs if job not in displaced]
-        if find_placement_obstacle(peer, work_type, needs, remaining_jobs, limits) is None:
-            break
+    # CPU slots or RAM may also be short.
+    candidates = [job for job in ordered if job not in displaced]
+    while find_placement_obstacle(peer, work_type, needs, _list_remaining_jobs(node_jobs, displaced), limits):
         displaced.append(candidates.pop(0))
     total_power = sum(power[uuid] for uuid in gpus)
     return NodeOffer(gpus, tuple(displaced), compute_cost(total_power, displaced))
