@@ -39,9 +39,9 @@ from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.reasons import add_reason_code
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -58,7 +58,7 @@ def queue_selfplay(state: State) -> list[Command]:
     nodes = get_node_cache(state)
     nodes.refresh(state)
     targets = _compute_target_queue_depths(state, configs_with_champion, nodes)
-    unreachable_jobs = _count_jobs_on_unreachable_nodes(state)
+    stranded_counts = Counter(state.work[name].spec.config for name in _find_items_on_unreliable_nodes(state))
     commands: list[Command] = []
     for key, config in enabled.items():
         if champions[key]:
@@ -66,7 +66,7 @@ def queue_selfplay(state: State) -> list[Command]:
             cancellations = _cancel_outdated_items(state, key, config, model)
             commands += _cancel_jobs_of_collapsed_models(state, key)
             commands += cancellations
-            target = targets.get(key, 0) + unreachable_jobs[key]
+            target = targets.get(key, 0) + stranded_counts[key]
             commands += get_commands(_refill_queue(state, key, config, model, target, len(cancellations)))
         else:
             commands += get_commands(plan_first_model(state, key, config))
@@ -88,23 +88,19 @@ def plan_first_model(state: State, key: str, config: GameConfig) -> Decision:
     return find_disabled_controller(state, "population") or queue_initial_model_creation(state, key, config)
 
 
-def _count_jobs_on_unreachable_nodes(state: State) -> Counter[str]:
-    """Count each config's self-play jobs on nodes that have long been unreachable, so that replacements are queued.
-
-    Nodes that are only briefly unreachable are ignored, because they usually return with their jobs still running.
-    """
-    cutoff_ms = state.now_ms - 2 * state.timing.suspect_after_ms
-    job_counts: Counter[str] = Counter()
+def _find_items_on_unreliable_nodes(state: State) -> set[str]:
+    """Return the self-play items that keep their leases, but count against no limit, since they may never finish."""
+    items = set()
     for node_name, job_names in state.index.live_jobs.items():
         node = state.peers.get(node_name)
-        if node is None or node.status is PeerStatus.ALIVE or node.heard_at_ms > cutoff_ms:
+        if node is None or is_node_reliable(node):
             continue
         for name in job_names:
             job = state.jobs[name]
             # A cancelled item has left the queue already, although its job remains until the lease expires.
             if job.work_type == "selfplay" and state.work[job.work].status in LIVE_WORK:
-                job_counts[job.config] += 1
-    return job_counts
+                items.add(job.work)
+    return items
 
 
 def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes: NodeCache) -> dict[str, int]:
@@ -143,7 +139,9 @@ def _limit_jobs_before_turn(state: State, key: str, capacity: int) -> float:
     if row is None or not row.sizes.takes_turns or not config.training.is_automatic("ahead_games"):
         return math.inf
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
-    own_jobs = [job for job in jobs if job.config == key and job.work_type == "selfplay"]
+    stranded_items = _find_items_on_unreliable_nodes(state)
+    selfplay_jobs = (job for job in jobs if job.config == key and job.work_type == "selfplay")
+    own_jobs = [job for job in selfplay_jobs if job.work not in stranded_items]
     games = count_games_waiting_for_training(state, key, config) + sum(job.games or 0 for job in own_jobs)
     late_from_ms = max((job.granted_at_ms for job in own_jobs), default=state.now_ms) + config.selfplay.job_ms // 4
     is_too_late = games >= config.training.games_between and state.now_ms > late_from_ms

@@ -137,9 +137,9 @@ def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
         claim_work("c1", "b", work_types=("selfplay",)), claim_work("c2", "b", work_types=("selfplay",))
     )
     assert queue_selfplay(cluster.state) == []
-    cluster.advance_time(60_000, beating=("a",))
-    assert queue_selfplay(cluster.state) == [], "it may come back with its jobs"
-    cluster.advance_time(32_000, beating=("a",))
+    cluster.advance_time(cluster.state.timing.suspect_after_ms - 2_000, beating=("a",))
+    assert queue_selfplay(cluster.state) == []
+    cluster.advance_time(4_000, beating=("a",))
     assert cluster.state.index.count_live_jobs("selfplay", CONFIG) == 2
     assert len(queue_selfplay(cluster.state)) == 2
     for name in list(cluster.state.index.live_jobs_of("b")):
