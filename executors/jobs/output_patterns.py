@@ -89,7 +89,10 @@ def split_output_lines(pattern: regex.Pattern[str], output: str) -> list[str]:
 
 def find_last_match(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
     """Return the match in the last matching line. Search backwards for at most `within_s` seconds."""
-    return find_first_match(pattern, reversed(lines), within_s)
+    try:
+        return find_first_match(pattern, reversed(lines), within_s)
+    except TimeoutError:
+        return None
 
 
 def iter_lines_of_blocks_backwards(pattern: regex.Pattern[str], blocks: Iterable[bytes]) -> Iterator[str]:
@@ -99,13 +102,18 @@ def iter_lines_of_blocks_backwards(pattern: regex.Pattern[str], blocks: Iterable
 
 
 def find_first_match(pattern: regex.Pattern[str], lines: Iterable[str], within_s: float) -> regex.Match[str] | None:
-    """Return the match in the first matching line. Search for at most `within_s` seconds."""
-    deadline_s = time.monotonic() + within_s
+    """Return the match in the first matching line. Raises TimeoutError after `within_s` seconds of matching.
+
+    Only the CPU time of the pattern counts, so the result depends neither on the machine's load nor on its disk.
+    """
+    used_s = 0.0
     for line in lines:
+        started_s = time.thread_time()
         if match := search_line_with_timeout(pattern, line):
             return match
-        if time.monotonic() > deadline_s:
-            break
+        used_s += time.thread_time() - started_s
+        if used_s > within_s:
+            raise TimeoutError(f"the search for {pattern.pattern!r} exceeded {within_s:g} s of CPU time")
     return None
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import regex
@@ -33,10 +34,17 @@ from statemachine.settings.templates import Template
 
 #: Timeout for a template's result command.
 RESULT_COMMAND_TIMEOUT_S = 60.0
-#: Time limit for searching a job's output for the summary line.
+#: CPU time limit for searching a job's output for the summary line.
 SUMMARY_SEARCH_TIMEOUT_S = 10.0
 #: Maximum number of characters of a line that an error message quotes.
 MAX_QUOTED_CHARS = 200
+
+
+class _SummarySearch(NamedTuple):
+    values: SummaryCountsAndMetrics
+    line: str = ""
+    #: Set if no line was found and a part of the output was not searched.
+    timeout: TimeoutError | None = None
 
 
 def has_result_collection_rules(template: Template) -> bool:
@@ -64,7 +72,7 @@ def collect_result(
         result = ResultFile()
         if completed and template.result:
             result = _parse_result_command_output(template.result[0], run_command())
-        summary_values, line = _parse_last_summary_line(folder, template)
+        summary_values, line, timeout = _parse_last_summary_line(folder, template)
         result = add_files_to_result(folder, template.outputs, merge_summary_values(result, summary_values), completed)
     except OSError as error:
         raise NoUsableResult(f"cannot read the job's output: {error}") from error
@@ -73,7 +81,12 @@ def collect_result(
         raise NoUsableResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
     # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
     measured = completed and (result.counts or result.metrics)
-    if not (result.outputs or any(result.counts.values()) or measured):
+    is_empty = not (result.outputs or any(result.counts.values()) or measured)
+    lacks_counts = completed and needed and not (result.counts or result.tally)
+    if timeout and (is_empty or lacks_counts):
+        remedy = "print the summary line last, or simplify the template's `summary` pattern"
+        raise NoUsableResult(f"cannot find the summary line, because {timeout}; {remedy}") from timeout
+    if is_empty:
         raise NoUsableResult(_describe_missing_result(folder, template))
     return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
 
@@ -90,22 +103,35 @@ def _describe_missing_result(folder: Path, template: Template) -> str:
     return error
 
 
-def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryCountsAndMetrics, str]:
-    """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
-    if template.summary:
-        pattern, keywords = regex.compile(template.summary), output_patterns.list_keywords(template.summary)
-        for stream in ("stdout", "stderr"):
-            with closing(output_lines.iter_output_newest_first(folder, stream, keywords)) as blocks:
-                lines = output_patterns.iter_lines_of_blocks_backwards(pattern, blocks)
-                match = output_patterns.find_first_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S)
-                if match is None:
-                    # The search of a long log can run out of time. Treat the remaining lines like discarded output.
-                    keyword_lines = (line for line in lines if any(word.lower() in line.lower() for word in keywords))
-                    match = output_patterns.find_first_match(pattern, keyword_lines, SUMMARY_SEARCH_TIMEOUT_S)
-            if match:
-                groups = {name: text for name, text in match.groupdict().items() if text is not None}
-                return summary.parse_summary_counts_and_metrics(groups, template.require_counts), match.string
-    return SummaryCountsAndMetrics({}, {}), ""
+def _parse_last_summary_line(folder: Path, template: Template) -> _SummarySearch:
+    """Return the values from the last output line that matches the `summary` pattern."""
+    timeout = None
+    for stream in ("stdout", "stderr") if template.summary else ():
+        try:
+            match = _find_last_summary_match(folder, stream, template.summary)
+        except TimeoutError as error:
+            timeout = error
+            continue
+        if match:
+            groups = {name: text for name, text in match.groupdict().items() if text is not None}
+            values = summary.parse_summary_counts_and_metrics(groups, template.require_counts)
+            return _SummarySearch(values, match.string)
+    return _SummarySearch(SummaryCountsAndMetrics({}, {}), timeout=timeout)
+
+
+def _find_last_summary_match(folder: Path, stream: str, summary_pattern: str) -> regex.Match[str] | None:
+    """Search one stream from its end. Raises TimeoutError."""
+    pattern, keywords = regex.compile(summary_pattern), output_patterns.list_keywords(summary_pattern)
+    with closing(output_lines.iter_output_newest_first(folder, stream, keywords)) as blocks:
+        lines = output_patterns.iter_lines_of_blocks_backwards(pattern, blocks)
+        try:
+            return output_patterns.find_first_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S)
+        except TimeoutError:
+            # Treat the remaining lines like discarded output.
+            keyword_lines = (line for line in lines if any(word.lower() in line.lower() for word in keywords))
+            if match := output_patterns.find_first_match(pattern, keyword_lines, SUMMARY_SEARCH_TIMEOUT_S):
+                return match
+            raise
 
 
 def merge_summary_values(result: ResultFile, printed: SummaryCountsAndMetrics) -> ResultFile:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import regex
 
 from executors.jobs import output_lines, output_patterns
 from executors.process import log_files
@@ -75,3 +78,31 @@ def test_the_result_is_the_last_match_or_none(tmp_path: Path, monkeypatch: pytes
     else:
         with pytest.raises(NoUsableResult):
             collect()
+
+
+def test_the_time_to_read_the_output_does_not_end_a_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now_s=0.0)
+    clock.monotonic = clock.thread_time = lambda: clock.now_s
+    monkeypatch.setattr(output_patterns, "time", clock)
+
+    def read_slowly() -> Iterator[str]:
+        for line in ("Played some games", "noise", "Played 12 games"):
+            clock.now_s += 60
+            yield line
+
+    assert output_patterns.find_first_match(regex.compile(TEMPLATE.summary), read_slowly(), 10)["games"] == "12"
+
+
+@pytest.mark.parametrize("later_line", [b"Played some games\n", b"noise\n"])
+def test_an_unfinished_search_is_reported_as_a_timeout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, later_line: bytes
+) -> None:
+    monkeypatch.setattr("executors.results.collect.SUMMARY_SEARCH_TIMEOUT_S", -1.0)
+    write_log(tmp_path, later_line * 3, 100_000, [])
+    collect = partial(collect_result, tmp_path, TEMPLATE, ExitRecord(0, 0, "exited"), "", bytes)
+    with pytest.raises(NoUsableResult) as failure:
+        collect()
+    assert isinstance(failure.value.__cause__, TimeoutError)
+
+    (tmp_path / "stderr.log").write_text("Played 12 games\n")
+    assert json.loads(collect())["counts"] == {"games": 12}
