@@ -107,7 +107,9 @@ class ObjectStore(Protocol):
         """Open a file as a download `Source`, skipping its first `have` bytes. Raises NotInObjectStore."""
         ...
 
-    async def put(self, digest: str, source: Path, record_position: Callable[[int], None] = ...) -> None:
+    async def put(
+        self, digest: str, source: Path, record_position: Callable[[int], None] = ..., limiter: RateLimiter = ...
+    ) -> None:
         """Store a verified file atomically. `record_position` is called, in any thread, with the bytes read so far."""
         ...
 

@@ -22,6 +22,7 @@ RETRY_S = 1
 HISTORY_FILES = 10_000
 #: A transfer reserves the bandwidth for at most this long at a time, so that concurrent transfers take turns.
 TURN_S = 0.25
+MIN_PIECE_BYTES = 4096
 #: Larger files can occupy a slow link for minutes, so they never get all of a node's transfer slots.
 LARGE_FILE_BYTES = 16 * 1024 * 1024
 
@@ -84,6 +85,12 @@ class RateLimiter:
         self._sleep = sleep
         #: The time by which all bytes admitted so far will have been sent at the configured rate.
         self._next_free_s = 0.0
+
+    def choose_piece_bytes(self, max_bytes: int) -> int:
+        """Return how much to send at a time, so that a limited transfer never stands still for long."""
+        if self.bytes_per_s <= 0:
+            return max_bytes
+        return min(max(int(self.bytes_per_s * TURN_S), MIN_PIECE_BYTES), max_bytes)
 
     async def wait_for_bandwidth(self, size_bytes: int) -> None:
         """Wait until another `size_bytes` can be transferred without exceeding the rate."""

@@ -33,9 +33,6 @@ from statemachine.errors import UNDECODABLE
 CHUNK_BYTES = 8 * 1024 * 1024
 #: The number of bytes of a request that are in memory at a time.
 READ_BYTES = 1024 * 1024
-#: Under a bandwidth limit, a request is sent in pieces of this duration, so that its connection is never idle for long.
-PIECE_S = 0.25
-MIN_PIECE_BYTES = 4096
 #: A request that has delivered nothing for this long gives way to a new request for the same partial file.
 SILENT_REQUEST_S = 5.0
 #: A partial file that has not grown for this long loses its reserved space, and no longer counts towards the limit on
@@ -207,9 +204,7 @@ class Uploader:
 
     async def _read_range(self, path: Path, start: int, end: int, upload: ActiveUpload) -> AsyncGenerator[bytes, None]:
         limiter = self._transfers.limiter
-        piece_bytes = READ_BYTES
-        if limiter.bytes_per_s > 0:
-            piece_bytes = min(max(int(limiter.bytes_per_s * PIECE_S), MIN_PIECE_BYTES), READ_BYTES)
+        piece_bytes = limiter.choose_piece_bytes(READ_BYTES)
 
         def read(offset: int) -> bytes:
             with path.open("rb") as file:

@@ -79,10 +79,9 @@ async def upload_to_bucket(store: NodeStore, record: ArtifactMetadata, upload: A
     assert record.artifact is not None
     digest, size_bytes = record.artifact.digest, record.artifact.size_bytes
     try:
-        await transfers.limiter.wait_for_bandwidth(size_bytes)
         # Write the metadata first, so that the bucket never contains a file of unknown origin.
         await object_store.put_metadata(record)
-        await object_store.put(digest, store.blobs.path_for_digest(digest), upload.record_position)
+        await object_store.put(digest, store.blobs.path_for_digest(digest), upload.record_position, transfers.limiter)
     except BlobError as error:
         transfers.backoff.record_failure(object_store.name)
         # A bucket or its proxy may refuse only large files, so a smaller upload does not prove a recovery.

@@ -27,6 +27,7 @@ from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.download import OffsetStream, TransferInterrupted
 from executors.storage.fetch import NotInObjectStore
+from executors.storage.limits import RateLimiter
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.text import files as text_files
 from statemachine.schema.artifacts import STORE
@@ -147,6 +148,25 @@ class _AbortableUploadFile(io.FileIO):
         return data
 
 
+async def _read_at_limited_rate(file: _AbortableUploadFile, limiter: RateLimiter) -> AsyncIterator[bytes]:
+    while piece := await asyncio.to_thread(file.read, limiter.choose_piece_bytes(CHUNK_BYTES)):
+        await limiter.wait_for_bandwidth(len(piece))
+        yield piece
+
+
+async def _limit_upload_rate(
+    file: _AbortableUploadFile, part_bytes: int, limiter: RateLimiter
+) -> _AbortableUploadFile | AsyncIterator[bytes] | bytes:
+    """Return the content of an upload. obstore sends a whole part at once, so the limit spaces out the parts."""
+    if limiter.bytes_per_s <= 0:
+        return file
+    pieces = _read_at_limited_rate(file, limiter)
+    if os.fstat(file.fileno()).st_size > part_bytes:
+        return pieces
+    # An iterator always causes a multipart upload, which takes three requests.
+    return b"".join([piece async for piece in pieces])
+
+
 class S3ObjectStore:
     """One cluster's client for a bucket. Use it from a single event loop. All methods can raise StoreError."""
 
@@ -182,7 +202,11 @@ class S3ObjectStore:
             yield have, response.stream(min_chunk_size=CHUNK_BYTES)
 
     async def put(
-        self, digest: str, source: Path, record_position: Callable[[int], None] = lambda done_bytes: None
+        self,
+        digest: str,
+        source: Path,
+        record_position: Callable[[int], None] = lambda done_bytes: None,
+        limiter: RateLimiter = RateLimiter(),
     ) -> None:
         """Upload a verified file atomically. `record_position` is called, in any thread, with the bytes read so far.
 
@@ -196,7 +220,7 @@ class S3ObjectStore:
             request = obstore.put_async(
                 self._uploads,
                 _build_artifact_object_key(digest),
-                file,
+                await _limit_upload_rate(file, part_bytes, limiter),
                 chunk_size=part_bytes,
                 max_concurrency=CONCURRENT_PARTS,
             )

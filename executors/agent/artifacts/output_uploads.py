@@ -180,9 +180,6 @@ class OutputUploader:
         limit_s = self._max_wait_s
         if target.name.startswith(STORE):
             limit_s += min(output.size_bytes, BUCKET_BUFFER_BYTES) / MIN_BUCKET_BYTES_PER_S
-            # The upload first waits for the bandwidth of the whole file.
-            if bytes_per_s := self._store.transfers.limiter.bytes_per_s:
-                limit_s += output.size_bytes / bytes_per_s
         if self._clock.boot_s() - max(self._advanced_at_s, started_s) >= limit_s:
             raise UploadFailed(f"the upload to {target.name} has not advanced for {limit_s:.0f} s")
 

@@ -80,7 +80,7 @@ class StalledLink:
     async def put_metadata(self, record: object) -> None:
         """Accept the metadata that precedes each file."""
 
-    async def put(self, digest: str, source: Path, record_position: Callable[[int], None]) -> None:
+    async def put(self, digest: str, source: Path, record_position: Callable[[int], None], limiter: object) -> None:
         record_position(len(self._beginning))
         await self.stall()
 

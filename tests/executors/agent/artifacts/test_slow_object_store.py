@@ -15,10 +15,12 @@ import pytest
 from executors.agent.artifacts import object_store
 from executors.agent.artifacts.object_store import Bucket, S3ObjectStore, StoreError, StoreMisconfigured
 from executors.storage.fetch import ArtifactDownloader, FetchFailed
+from executors.storage.limits import RateLimiter
 from executors.storage.store import BlobStore
 from tests.support import s3
 from tests.support.slow_s3 import SlowBucket, slow_bucket
 from tests.support.storage_nodes import resume_download
+from tests.support.waiting import wait_until_async
 
 pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not installed")
 
@@ -102,6 +104,46 @@ def test_slow_upload_completes_and_interrupted_parts_are_resent(
     bucket.step_bytes, bucket.pause_s, bucket.lost_parts = 100_000, 0.1, 2  # 0.3 s a part
     asyncio.run(store(bucket, tmp_path).put(DIGEST, tmp_path / "source"))
     assert bucket.objects[KEY] == DATA
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_limited_upload_sends_each_part_when_it_has_the_bandwidth(
+    bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+) -> None:
+    monkeypatch.setattr(object_store, "PART_BYTES", 300_000)
+    (tmp_path / "source").write_bytes(DATA)
+    turns = asyncio.Semaphore(7)  # Each turn admits 100,000 bytes.
+    limiter = RateLimiter(400_000, sleep=lambda _: turns.acquire())
+    positions: list[int] = []
+    upload = asyncio.create_task(store(bucket, tmp_path).put(DIGEST, tmp_path / "source", positions.append, limiter))
+    await wait_until_async(lambda: len(bucket.parts) >= 2 and len(positions) >= 8)
+    assert (sorted(bucket.parts), positions[-1]) == (["1", "2"], 800_000)
+
+    if is_cancelled:
+        upload.cancel()
+    for _ in range(8):
+        turns.release()
+    await asyncio.wait([upload])
+    if is_cancelled:
+        await wait_until_async(lambda: "DELETE uploadId" in bucket.asked)
+    assert bucket.objects.get(KEY) == (None if is_cancelled else DATA)
+
+
+@pytest.mark.parametrize("size_bytes", [0, 300_000])
+async def test_a_small_limited_upload_advances_while_it_waits_and_has_no_parts(
+    bucket: SlowBucket, tmp_path: Path, size_bytes: int
+) -> None:
+    (tmp_path / "source").write_bytes(DATA[:size_bytes])
+    positions: list[int] = []
+    positions_at_waits = []
+
+    async def record_wait(_: float) -> None:
+        positions_at_waits.append(positions[-1])
+
+    limiter = RateLimiter(400_000, sleep=record_wait)
+    await store(bucket, tmp_path).put(DIGEST, tmp_path / "source", positions.append, limiter)
+    assert positions_at_waits == list(range(100_000, size_bytes + 1, 100_000))
+    assert (bucket.objects[KEY], bucket.parts) == (DATA[:size_bytes], {})
 
 
 def test_deletion_works_without_batch_delete_support(bucket: SlowBucket, tmp_path: Path) -> None:
