@@ -64,6 +64,9 @@ test-chaos: $(STAMP) ## run jobs, training, gangs, voter changes and transfers t
 test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
 	$(ISOLATED) tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
 
+test-recovery: $(STAMP) ## measure the recovery from lost, frozen and cut-off machines with the default timeouts; needs root (ARGS="leader-frozen")
+	$(ISOLATED) tests.system.recovery $(ARGS)
+
 test-power-cuts: $(STAMP) ## lose the page cache of a loop device after builds, installations and saves; needs root
 	$(LONG_PYTEST) --long test-power-cuts tests/system/power_cuts $(ARGS)
 

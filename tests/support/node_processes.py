@@ -94,6 +94,8 @@ class NodeProcess:
     token: str = ""
     #: The context that verifies the node's certificate. None means plain HTTP.
     trust: ssl.SSLContext | None = None
+    #: None keeps the default of the product.
+    progress_every_s: float | None = 0.5
 
     @property
     def headers(self) -> dict[str, str]:
@@ -121,11 +123,12 @@ class NodeProcess:
         return path.read_text(errors="replace") if path.exists() else ""
 
     def command(self) -> list[str]:
+        progress_flags = ("--progress-every-s", str(self.progress_every_s)) if self.progress_every_s else ()
         return [
             *self.launcher,
             *(sys.executable, "-m", "ringrift_cluster", "serve", "--node-id", self.name, "--role", self.role),
             *("--cluster", self.cluster, "--port", str(self.port), "--data-dir", str(self.folder)),
-            *("--cpu-slots", str(self.cpu_slots), "--progress-every-s", "0.5", *self.flags),
+            *("--cpu-slots", str(self.cpu_slots), *progress_flags, *self.flags),
         ]
 
     def start(self) -> None:

@@ -101,6 +101,7 @@ def build_release_plan(commit: str) -> Plan:
     processes = (
         define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
         define_check("test-chaos", network.missing, SEED=seed, ITEMS=200, JOBS=1),
+        define_check("test-recovery", network.missing),
         define_check("test-power-cuts", loop_disk.find_missing_requirement),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
         define_check("test-fleet-lifecycle", require_no_systemd, require_programs("sshd"), JOBS=1),

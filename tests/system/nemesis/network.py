@@ -60,12 +60,12 @@ def sweep() -> None:
 
 
 def _alive(pid: int) -> bool:
-    """Return whether the process is a running nemesis test."""
+    """Return whether the process is a running test."""
     if pid == os.getpid():
         return False
     with contextlib.suppress(OSError):
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
-        return any(ours in command for ours in (b"tests.system.nemesis", b"pytest", b"execnet"))
+        return any(ours in command for ours in (b"tests.system.", b"pytest", b"execnet"))
     return False
 
 
@@ -101,6 +101,10 @@ class Network:
     def launcher(self, name: str) -> tuple[str, ...]:
         """Return the command prefix that runs a command in a node's namespace."""
         return ("nsenter", f"--net={NETNS / _namespace(name)}")
+
+    def list_processes(self, name: str) -> list[int]:
+        """Return the IDs of the processes in a node's namespace, which include its jobs."""
+        return [int(pid) for pid in _run("ip", "netns", "pids", _namespace(name)).stdout.split()]
 
     def __enter__(self) -> Self:
         try:

@@ -1,0 +1,122 @@
+"""A cluster with TLS, tokens and the default settings, of which one machine is lost."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from tests.support.node_commands import cli
+from tests.support.node_processes import NodeProcess
+from tests.support.waiting import wait_until
+from tests.system.nemesis.cluster import Hosts, NemesisCluster
+from tests.system.nemesis.credentials import Credentials
+from tests.system.nemesis.links import between
+from tests.system.nemesis.network import Network
+from tests.system.recovery.programs import SCRIPT, Programs
+
+VOTER_ROLES = ("leader", "voter")
+ROLES = (*VOTER_ROLES, "follower", "ephemeral")
+FAULTS = ("destroyed", "frozen", "cut-off")
+#: The time limit of the steps that are not measured.
+SETUP_S = 240.0
+
+
+@dataclass
+class RecoveryCluster(NemesisCluster):
+    has_ephemeral_followers: bool = False
+
+    def configure_nodes(self) -> None:
+        super().configure_nodes()
+        for node in self.nodes.values():
+            node.environment = {"MACHINE": node.name, "PROGRAMS_FOLDER": str(self.folder / "programs")}
+            node.progress_every_s = None
+            if node.role == "follower" and self.has_ephemeral_followers:
+                node.flags += ("--ephemeral",)
+
+
+class Site:
+    def __init__(self, cluster: RecoveryCluster, network: Network, role: str) -> None:
+        self.cluster = cluster
+        self.programs = Programs(cluster.folder / "programs")
+        self._network = network
+        self._role = role
+        self.victim = cluster.leader() if role in VOTER_ROLES else cluster.nodes["f1"]
+        self.survivors = [node for node in cluster.nodes.values() if node is not self.victim]
+
+    def assign_leader(self) -> None:
+        """Give the victim its role. On a busy machine, an election can have changed the leader."""
+        leader = self.victim if self._role == "leader" else self.survivors[0]
+        if self.cluster.leader() is not leader:
+            self.run_cli("cluster", "leader", "--transfer", "--to", leader.name)
+
+    def run_cli(self, *words: str) -> str:
+        os.environ["RINGRIFT_API"] = self.survivors[0].url
+        os.environ["RINGRIFT_AUTH_TOKEN"] = self.survivors[0].token
+        os.environ["RINGRIFT_TLS_CA"] = str(self.cluster.folder / "ca.crt")
+        return cli(*words)
+
+    def submit_command(self, stage: str, item: str, *options: str) -> None:
+        """Run a sleeping program as a user's command."""
+        self.run_cli("run", "--detach", "--id", item, *options, "--", "sh", str(SCRIPT), stage, "none", item)
+
+    def read_table(self, name: str) -> dict[str, Any]:
+        return wait_until(lambda: self.survivors[0].get(f"/state/dump?table={name}"), name, SETUP_S)["tables"][name]
+
+    @contextlib.contextmanager
+    def lose_victim(self, fault: str) -> Iterator[None]:
+        """Apply a fault to the victim and its jobs. A frozen or cut-off machine returns at the end of the block."""
+        if fault == "cut-off":
+            with self._network.rules(between([self.victim.name], self.cluster.nodes)):
+                yield
+            return
+        # The processes are stopped first, so that none of them can report the end of another.
+        self._signal_machine(self.victim, signal.SIGSTOP)
+        if fault == "destroyed":
+            self._signal_machine(self.victim, signal.SIGKILL)
+            self.victim.kill()
+            shutil.rmtree(self.victim.folder)
+        yield
+        self._signal_machine(self.victim, signal.SIGCONT)
+
+    def _signal_machine(self, node: NodeProcess, number: signal.Signals) -> None:
+        self.cluster.signal(node, number)
+        signalled: set[int] = set()
+        while pids := set(self._network.list_processes(node.name)) - signalled:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+            signalled |= pids
+
+
+@contextlib.contextmanager
+def open_site(folder: Path, role: str, cpu_slots: int) -> Iterator[Site]:
+    """Start the smallest cluster that survives the loss of a node with this role. All its nodes run jobs."""
+    voters, followers = (3, 0) if role in VOTER_ROLES else (1, 2)
+    with Network(RecoveryCluster.names(voters, followers), seed=0) as network:
+        cluster = RecoveryCluster(
+            folder,
+            voters,
+            followers,
+            cpu_slots,
+            network=network,
+            hosts=Hosts(snapshot_every_entries=10_000),
+            credentials=Credentials(folder),
+            spares=(),
+            has_ephemeral_followers=role == "ephemeral",
+        )
+        try:
+            cluster.start()
+            site = Site(cluster, network, role)
+            wait_until(lambda: len(site.read_table("peers")) == len(cluster.nodes), "the nodes to join", SETUP_S)
+            wait_until(lambda: site.victim.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the level")
+            site.assign_leader()
+            yield site
+        finally:
+            cluster.stop()
