@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain, count, islice
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.feature_levels import RETRY_AFTER_CHANGE
 from statemachine.reasons import add_reason_code, get_item_reason_code
-from statemachine.schema.artifacts import HEURISTIC
+from statemachine.schema.artifacts import HEURISTIC, STORE
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
@@ -28,8 +28,6 @@ from statemachine.work.chains import list_item_and_later_stages
 #: Delay before a permanently failed work item is queued again under the next number.
 RETRY_AFTER_MS = 600_000
 
-#: An artifact is lost if all nodes that store it have been unreachable for this long, which allows for a restart.
-LOST_AFTER_MS = 1_800_000
 #: Clusters below feature level 6 recognize this text, so it must not change.
 LOST_INPUT_REASON = "no node has one of its input files any more"
 
@@ -44,25 +42,28 @@ class ItemSeries(NamedTuple):
     first_number: int = 0
 
 
-def is_artifact_lost(state: State, digest: str) -> bool:
-    """Return whether an artifact is deleted, or has no copies except on nodes that have long been unreachable.
+def is_available(state: State, digest: str) -> bool:
+    """Return whether an artifact is registered and has a holder that is not dead, so that it is worth waiting for.
 
-    An artifact in an object store or on an external worker is never considered lost.
+    An object store and an external worker have no status, and always count.
     """
     artifact = state.artifacts.get(digest)
+    for peer in map(state.peers.get, artifact.holders if artifact is not None else ()):
+        if peer is None or peer.status in availability.REACHABLE:
+            return True
+        # A node that leaves is dead at once, but may only be restarting.
+        if not peer.ephemeral and state.now_ms - peer.heard_at_ms < state.timing.dead_after_ms:
+            return True
+    return False
+
+
+def is_readable_now(state: State, digest: str) -> bool:
+    """Return whether a reliable node can serve an artifact, or an external worker has the artifact for its own jobs."""
+    artifact = state.artifacts.get(digest)
     if artifact is None:
-        return True
-    cutoff_ms = state.now_ms - LOST_AFTER_MS
-    for holder in artifact.holders:
-        peer = state.peers.get(holder)
-        if peer is None or peer.status in availability.REACHABLE or peer.heard_at_ms > cutoff_ms:
-            return False
-    return True
-
-
-def is_available(state: State, digest: str) -> bool:
-    """Return whether an artifact is registered and not lost."""
-    return not is_artifact_lost(state, digest)
+        return False
+    is_on_worker = any(name not in state.peers and not name.startswith(STORE) for name in artifact.holders)
+    return is_on_worker or not availability.lacks_reliable_copy(state, digest)
 
 
 def is_promotable_file(state: State, digest: str) -> bool:
@@ -71,19 +72,8 @@ def is_promotable_file(state: State, digest: str) -> bool:
 
 
 def has_lost_input(state: State, item: Work) -> bool:
-    """Return whether a pending work item needs an input file that is lost."""
-    return item.status is WorkStatus.PENDING and _is_any_artifact_lost(state, item.reads)
-
-
-def _is_any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
-    """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
-    by_holders: dict[tuple[str, ...], str] = {}
-    for digest in digests:
-        artifact = state.artifacts.get(digest)
-        if artifact is None:
-            return True
-        by_holders[artifact.holders] = digest
-    return any(is_artifact_lost(state, digest) for digest in by_holders.values())
+    """Return whether a pending work item needs an input file that is no longer available."""
+    return item.status is WorkStatus.PENDING and not all(is_available(state, digest) for digest in item.reads)
 
 
 def filter_models_read_by_unfinished_work(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
@@ -119,6 +109,12 @@ def describe_failed_dependency(state: State, item: Work) -> str:
 
 def cancel_item_with_lost_input(state: State, item: Work) -> Command:
     return add_reason_code(state.cluster, CancelWork(item.work, LOST_INPUT_REASON), ReasonCode.LOST_INPUT)
+
+
+def was_chain_cancelled_for_lost_input(state: State, item: Work) -> bool:
+    """Return whether an item or one of its later stages was cancelled because of a lost input."""
+    links = list_item_and_later_stages(state, item)
+    return any(get_item_reason_code(link) is ReasonCode.LOST_INPUT for link in links)
 
 
 def build_initial_series(state: State, key: str) -> ItemSeries:
@@ -166,10 +162,12 @@ def choose_next_item_name(state: State, series: ItemSeries) -> str | StageObstac
     if not items:
         return name
     previous = items[-1]
-    if get_item_reason_code(previous) in (ReasonCode.LOST_INPUT, ReasonCode.OUTDATED_INPUT, ReasonCode.UNCHANGED_MODEL):
+    if get_item_reason_code(previous) in (ReasonCode.OUTDATED_INPUT, ReasonCode.UNCHANGED_MODEL):
         return name
     if previous.status in OPEN_WORK:
         return build_wait_for_item(previous)
+    if was_chain_cancelled_for_lost_input(state, previous):
+        return name
     wait_ms = compute_retry_time_ms(state, previous) - state.now_ms
     if wait_ms <= 0:
         return name

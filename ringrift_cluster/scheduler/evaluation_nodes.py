@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import reviews
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.settings.game_configs import Stage
@@ -34,11 +35,14 @@ def find_suitable_nodes(
     """Return the nodes that could run an evaluation now if they were idle.
 
     A suspect node has only missed heartbeats. It is worth waiting for before a player is blamed for a failure.
+    A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
     """
     needs = state.resource_needs(spec)
     missing_programs = programs_missing_on_nodes(state, spec.template, config)
     suitable_nodes = set()
     for name, peer in state.peers.items():
+        if peer.disconnected:
+            peer = replace(peer, disconnected=False)
         if includes_suspect_nodes and peer.status is PeerStatus.SUSPECT:
             peer = replace(peer, status=PeerStatus.ALIVE)
         if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None:
@@ -87,9 +91,10 @@ def find_barred_nodes(
 
 
 def has_job_on_other_node(state: State, test: reviews.TwoPlayerTest, nodes: Collection[str]) -> bool:
-    """Return whether a job of a test is starting or running on a node that is not among `nodes`."""
+    """Return whether a job of a test is starting or running on a reliable node that is not among `nodes`."""
     items = (state.work[name] for name in state.index.gauntlet_work.get(reviews.get_test_name(test), ()))
-    return any(item.status in LIVE_WORK and state.jobs[item.job].peer not in nodes for item in items)
+    other_nodes = {state.jobs[item.job].peer for item in items if item.status in LIVE_WORK}.difference(nodes)
+    return any(name not in state.peers or is_node_reliable(state.peers[name]) for name in other_nodes)
 
 
 def find_nodes_with_games(state: State, test: reviews.TwoPlayerTest) -> set[str]:

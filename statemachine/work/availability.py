@@ -1,8 +1,13 @@
-"""Determines which nodes can serve an artifact, and therefore whether a work item's inputs are available."""
+"""Determines which nodes can serve an artifact, and therefore whether a work item's inputs are available.
+
+The pipeline avoids a file that it can replace as soon as the file lacks a reliable copy. A decision that cannot be
+undone waits until the file is unavailable, which means that its holders are dead.
+"""
 
 from __future__ import annotations
 
-from statemachine.feature_levels import REACHABLE_CHAMPIONS
+from statemachine.feature_levels import JOB_REPLACEMENT, REACHABLE_CHAMPIONS
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -20,6 +25,16 @@ def is_artifact_unavailable(state: State, digest: str) -> bool:
         if peer is not None and peer.status in REACHABLE:
             return False
     return not find_object_store_proxy_nodes(state, artifact)
+
+
+def lacks_reliable_copy(state: State, digest: str) -> bool:
+    """Return whether an artifact is registered but no reliable node can serve it."""
+    artifact = state.artifacts.get(digest)
+    if artifact is None or not state.cluster.supports(JOB_REPLACEMENT):
+        return is_artifact_unavailable(state, digest)
+    if any(is_node_reliable(state.peers[name]) for name in artifact.holders if name in state.peers):
+        return False
+    return not any(is_node_reliable(state.peers[name]) for name, _ in find_object_store_proxy_nodes(state, artifact))
 
 
 def lacks_copy_for_promotion(state: State, digest: str) -> bool:
@@ -63,12 +78,11 @@ def nodes_with_object_store_access(state: State, store: str) -> list[Peer]:
 def reachable_holders(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each reachable node that holds an artifact.
 
-    Alive nodes come before suspect nodes, and nodes whose copy may be corrupt come last.
+    Reliable nodes come first, and nodes whose copy may be corrupt come last.
     """
     if artifact is None:
         return ()
     peers = [state.peers[p] for p in artifact.holders if p in state.peers]
-    rank = {PeerStatus.ALIVE: 0, PeerStatus.SUSPECT: 1}
-    reachable = [p for p in peers if p.status in rank and p.address]
-    ordered = sorted(reachable, key=lambda p: (p.peer in artifact.doubted, rank[p.status], p.peer))
+    reachable = [p for p in peers if p.status in REACHABLE and p.address]
+    ordered = sorted(reachable, key=lambda p: (p.peer in artifact.doubted, not is_node_reliable(p), p.peer))
     return tuple((p.peer, p.address) for p in ordered)

@@ -16,7 +16,7 @@ from statemachine.schema.figures import Totals
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.availability import lacks_reliable_copy
 
 
 def build_numbered_game_file_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
@@ -46,7 +46,7 @@ def all_item_inputs(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Inpu
 def select_training_window(state: State, config: str, games: int, *, only_available: bool = False) -> list[Artifact]:
     """Return the newest self-play files of a config that together contain at least `games` games, oldest first.
 
-    If `only_available` is true, include only files that a reachable node can serve.
+    If `only_available` is true, include only files that a reliable node can serve.
     """
     files: list[Artifact] = []
     total = 0
@@ -54,7 +54,7 @@ def select_training_window(state: State, config: str, games: int, *, only_availa
     usable_by_holders: dict[str, bool] = {}
     for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
-            usable_by_holders[holders] = not (only_available and is_artifact_unavailable(state, digest))
+            usable_by_holders[holders] = not (only_available and lacks_reliable_copy(state, digest))
         if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
             continue
         files.append(state.artifacts[digest])

@@ -20,19 +20,20 @@ from statemachine import generated_ids
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import PinTemplate
-from statemachine.commands.work import AddWork
+from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.feature_levels import MATCH_AUDITS, TEST_CONDITIONS
 from statemachine.jobs.results import AUDITED
-from statemachine.origins import add_item_origin, build_pipeline_origin
+from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
+from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.pinned_templates import build_pinned_template
-from statemachine.work.project_versions import find_project_version_of_job
+from statemachine.work.project_versions import find_project_version_of_job, programs_missing_on_nodes
 
 #: Number of most recent matches that are considered for an audit.
 MAX_RECENT_MATCHES = 500
@@ -46,7 +47,7 @@ def queue_evaluation_spot_checks(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
     if not state.cluster.supports(MATCH_AUDITS):
         return []
-    commands: list[Command] = []
+    commands = _cancel_audits_of_dead_nodes(state)
     for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
         job = state.jobs.get(generated_ids.read_job_of_match(match.match))
         if job is None:
@@ -54,6 +55,19 @@ def queue_evaluation_spot_checks(state: State) -> list[Command]:
         audit_item = _build_rerun_of_match_on_other_node(state, match, job)
         if audit_item is not None:
             commands += _queue_with_program_of_job(state, audit_item, job)
+    return commands
+
+
+def _cancel_audits_of_dead_nodes(state: State) -> list[Command]:
+    """Cancel the pending audits that only dead nodes may run. Audits are a sample, so these need no replacement."""
+    commands: list[Command] = []
+    for key in state.configs():
+        group = state.index.group("audit", key)
+        for _, _, name in group.queue if group else ():
+            item = state.work[name]
+            nodes = filter(None, map(state.peers.get, state.resource_needs(item.spec).peers))
+            if has_purpose(item, Purpose.AUDIT) and not any(node.status in REACHABLE for node in nodes):
+                commands.append(CancelWork(name, "all nodes that could run the audit are dead"))
     return commands
 
 
@@ -99,11 +113,12 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
         return None
     spec = state.work[job.work].spec
     needs = state.resource_needs(spec)
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
     other_nodes = []
     for peer in state.peers.values():
-        if peer.status not in REACHABLE or peer.peer == match.peer or peer.role == SSH:
+        if peer.peer == match.peer or peer.role == SSH:
             continue
-        if not needs.peers or peer.peer in needs.peers:
+        if find_placement_obstacle(peer, "audit", needs, (), state.limits, missing_programs) is None:
             other_nodes.append(peer.peer)
     if not spec.template or not other_nodes:
         return None

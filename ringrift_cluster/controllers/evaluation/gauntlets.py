@@ -31,7 +31,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.evaluation.verdict_checks import VerdictCheck, check_nodes_of_test
-from ringrift_cluster.controllers.work_items import is_artifact_lost
+from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
 from statemachine.commands import Command
@@ -165,10 +165,10 @@ def _describe_player_whose_file_is_lost(state: State, test: Gauntlet) -> str:
     """Name the player whose file is lost, or return "". A match waits for a lost champion, which raises an alert."""
     spec = test.spec
     opponent = participant_model_digest(spec.opponent)
-    if is_artifact_lost(state, spec.candidate):
+    if not is_available(state, spec.candidate):
         return LOST_CANDIDATE
     champion = queries.champion_digest(state, spec.config)
-    if opponent and opponent != champion and is_artifact_lost(state, opponent):
+    if opponent and opponent != champion and not is_available(state, opponent):
         return "the opponent's model file is no longer available on any node"
     return ""
 

@@ -13,12 +13,14 @@ from executors.engines import version_players
 from executors.engines.player_options import strip_player_options
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation import openings, time_limits
+from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine import generated_ids
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
-from statemachine.feature_levels import TEST_CONDITIONS
+from statemachine.feature_levels import JOB_REPLACEMENT, TEST_CONDITIONS
+from statemachine.jobs.lifecycle import is_revocable
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import HEURISTIC
@@ -264,12 +266,19 @@ def list_active_evaluations(state: State, test: str) -> list[Work]:
 
 
 def is_on_unreachable_node(state: State, item: Work) -> bool:
-    """Return whether a work item's job is on a node that has stopped sending heartbeats."""
+    """Return whether a work item's job stays on a node without heartbeats, so that another item must play its games.
+
+    This excludes a job that the `replacement` controller moves, because its item runs again.
+    """
     job = state.jobs.get(item.job)
     if job is None:
         return False
     peer = state.peers.get(job.peer)
-    return peer is not None and peer.status is not PeerStatus.ALIVE
+    if peer is None or peer.status is PeerStatus.ALIVE:
+        return False
+    if job.claim or not state.cluster.supports(JOB_REPLACEMENT) or not state.controller("replacement").enabled:
+        return True
+    return not is_revocable(job) and not (is_replaceable_item(item) and is_replacement_enabled(state, item))
 
 
 def iter_pending_evaluations(state: State, key: str) -> Iterator[Work]:

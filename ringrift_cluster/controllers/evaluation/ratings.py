@@ -28,7 +28,7 @@ from ringrift_cluster.controllers.work_items import (
     choose_next_item_name,
     filter_models_read_by_unfinished_work,
     has_lost_input,
-    is_artifact_lost,
+    is_available,
 )
 from ringrift_cluster.scheduler.match_budget import may_start_rating_games
 from statemachine import generated_ids, queries
@@ -69,7 +69,7 @@ def queue_missing_rating_games(state: State) -> list[Command]:
         if not may_start_rating_games(state, key, config):
             continue
         baseline_items: list[Command] = []
-        if not is_artifact_lost(state, champion):
+        if is_available(state, champion):
             baseline_items = list(_queue_baseline_games(state, key, config, champion))
         commands += baseline_items
         # The parent config schedules the games between its own champions and those of its experiment branches.
@@ -81,7 +81,7 @@ def queue_missing_rating_games(state: State) -> list[Command]:
 def has_unplayed_baseline_games(state: State, key: str, config: GameConfig) -> bool:
     """Return whether games of the champion against a baseline are queued, running or about to be queued."""
     champion = queries.champion_digest(state, key)
-    if not champion or is_artifact_lost(state, champion):
+    if not champion or not is_available(state, champion):
         return False
     open_items = list(iter_pending_evaluations(state, key))
     open_items += (state.work[state.jobs[job].work] for jobs in state.index.live_jobs.values() for job in jobs)
@@ -100,7 +100,7 @@ def _rates_champion_against_baseline(item: Work, key: str, config: GameConfig, c
 
 
 def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Command]:
-    if not filter_models_read_by_unfinished_work(state, key, is_artifact_lost):
+    if not filter_models_read_by_unfinished_work(state, key, lambda state, digest: not is_available(state, digest)):
         return []
     return [
         cancel_item_with_lost_input(state, item)

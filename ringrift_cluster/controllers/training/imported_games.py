@@ -18,7 +18,7 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.work.availability import is_artifact_unavailable
+from statemachine.work.availability import lacks_reliable_copy
 from statemachine.work.window import is_from_collapsed_model, trainable_game_files
 from statemachine.work.window_size import count_games_of_largest_generation, count_window_games
 
@@ -45,7 +45,7 @@ def is_starting_from_imports(state: State, key: str, totals: Totals) -> bool:
     if totals.training_jobs and totals.selfplay_jobs:
         return False
     queue = state.index.queued_imports.get((key, True), ())
-    return any(not is_artifact_unavailable(state, digest) for _, digest in queue)
+    return any(not lacks_reliable_copy(state, digest) for _, digest in queue)
 
 
 def waits_for_baseline_check(state: State, key: str, config: GameConfig) -> bool:
@@ -71,7 +71,7 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
     last_seq = state.cluster.seq
     for _, digest in state.index.queued_imports.get((key, True), ()):
         file = state.artifacts[digest]
-        if is_artifact_unavailable(state, digest):
+        if lacks_reliable_copy(state, digest):
             continue
         # Half of the inputs remain for the games before the queued files.
         if queued_files and (games + file.counts["games"] > max_games or 2 * len(queued_files) >= MAX_FILES):
@@ -117,4 +117,4 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
 
 
 def _is_usable(state: State, digest: str) -> bool:
-    return not is_artifact_unavailable(state, digest) and not is_from_collapsed_model(state, digest)
+    return not lacks_reliable_copy(state, digest) and not is_from_collapsed_model(state, digest)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
-from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.controllers.work_items import is_readable_now
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine import queries
 from statemachine.models.baseline_checks import find_failed_validation_item
@@ -22,7 +22,7 @@ def choose_selfplay_model(state: State, key: str, config: GameConfig) -> str:
     if is_selfplay_limited_to_champion(state, key, config) or find_selfplay_failures(state, key) is not None:
         return champion
     models = (model for model in list_models_after(state, key, champion) if _can_play(state, model))
-    return next((model.digest for model in models if is_available(state, model.digest)), champion)
+    return next((model.digest for model in models if is_readable_now(state, model.digest)), champion)
 
 
 def _can_play(state: State, model: Model) -> bool:

@@ -34,23 +34,23 @@ from ringrift_cluster.controllers.obstacles import (
     get_commands,
 )
 from ringrift_cluster.controllers.training import imported_games
+from ringrift_cluster.controllers.training.lost_inputs import cancel_chain_with_lost_inputs
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.throughput import count_games_fitting_memory
 from ringrift_cluster.controllers.work_items import (
     build_stage_item,
     build_training_series,
     build_wait_for_item,
-    cancel_item_with_lost_input,
     choose_next_item_name,
     count_items_of_series,
     describe_failed_dependency,
     find_queue_obstacle,
     get_next_generation,
     get_params_scheduled_at_game_count,
-    has_lost_input,
     have_settings_changed_since,
     list_numbered_items_and_next_names,
     list_transitive_dependencies,
+    was_chain_cancelled_for_lost_input,
 )
 from statemachine import generated_ids
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
@@ -114,11 +114,20 @@ def _find_lack_of_games(state: State, key: str, config: GameConfig, totals: Tota
         return None
     cause = f"waiting for {format_count(missing_games, 'more game')}"
     items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
+    if _was_last_result_lost(state, key):
+        return None
     if items and get_item_reason_code(items[-1]) is ReasonCode.UNCHANGED_MODEL:
         if have_settings_changed_since(state, items[-1]):
             return None  # The same games may produce a new model now.
         cause += f", or for a change of the config; in {items[-1].work}, {items[-1].reason}"
     return StageObstacle(Wait.STAGE, cause, awaited_stage="selfplay")
+
+
+def _was_last_result_lost(state: State, key: str) -> bool:
+    """Return whether the outputs of the last training job were lost before a later stage turned them into a model."""
+    items, _ = list_numbered_items_and_next_names(state, build_training_series(state, key))
+    completed_items = [item for item in items if item.status is WorkStatus.COMPLETED]
+    return bool(completed_items) and was_chain_cancelled_for_lost_input(state, completed_items[-1])
 
 
 def _find_wait_for_gate(state: State, key: str, config: GameConfig) -> StageObstacle | None:
@@ -202,6 +211,9 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     # Steps for games that do not fit into memory would lengthen the job, and so enlarge the next generation further.
     max_games = count_games_fitting_memory(state, key, config) if config.training.is_independent else math.inf
     max_games = max(max_games, state.stored_configs[key].training.games_between)
+    if not head.state and _was_last_result_lost(state, key):
+        # The games of the lost job count as trained, but without a state, nothing remains of its optimizer steps.
+        totals = structs.replace(totals, games_at_training=totals.games_at_training - settings.games_between)
     params |= compute_scheduled_training_params(config, totals, max_games)
     training = build_stage_item(
         name,
@@ -310,12 +322,12 @@ def _choose_next_training_item_id(state: State, key: str) -> str | StageObstacle
 
 
 def _cancel_training_if_blocked(state: State, training: Work) -> list[Command]:
-    """Cancel a training item and its preprocessing items if any of them can never run."""
+    """Cancel a training item and its preprocessing items if any of them cannot run."""
     chain = [training, *list_transitive_dependencies(state, training)]
+    if cancellations := cancel_chain_with_lost_inputs(state, chain):
+        return cancellations
     pending_items = [link for link in chain if link.status is WorkStatus.PENDING]
     for item in chain:
-        if has_lost_input(state, item):
-            return [cancel_item_with_lost_input(state, link) for link in pending_items]
         if reason := describe_failed_dependency(state, item):
             return [CancelWork(work=link.work, reason=reason[:256]) for link in pending_items]
     return []

@@ -41,12 +41,14 @@ from statemachine.feature_levels import BASELINE_CHECKS, TRAINING_LINES
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.models.registry import may_skip_gating_match
+from statemachine.reasons import get_item_reason_code
 from statemachine.schema.jobs import Actual
 from statemachine.schema.matches import Faults, Match
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import swap_fault_sides, swap_player_sides, total_games, wins_draws_losses
+from statemachine.types import ReasonCode
 
 #: Number of games in a baseline check, rounded up to whole groups.
 BASELINE_CHECK_GAMES = 40
@@ -167,6 +169,8 @@ def _determine_baseline_check_result(state: State, key: str, config: GameConfig,
         if is_on_unreachable_node(state, last_item):
             return BaselineCheckResult(None, digest)
         return BaselineCheckResult(None)
+    if get_item_reason_code(last_item) is ReasonCode.LOST_INPUT and is_available(state, digest):
+        return BaselineCheckResult(None, digest)  # The model's node has returned.
     if last_item.status is not WorkStatus.FAILED:
         return BaselineCheckResult("")
     if champion and last_item.error_class not in MODEL_ERROR_CLASSES:
@@ -225,13 +229,20 @@ def _judge_baseline_games(
     if len(nodes_with_games) != 1 or not other_nodes:
         return BaselineCheckResult(problem)
     is_first_repeat_due = items[-1].status is WorkStatus.COMPLETED and not items[-1].spec.ttl_ms
-    is_repeat_interrupted = items[-1].status in OPEN_WORK and is_on_unreachable_node(state, items[-1])
+    is_repeat_interrupted = _has_repeat_lost_its_nodes(state, items[-1], other_nodes)
     if is_first_repeat_due or (is_repeat_interrupted and not is_gated):
         return BaselineCheckResult(None, digest, tuple(sorted(other_nodes)[:MAX_REPEAT_NODES]))
     if items[-1].status in OPEN_WORK and not is_repeat_interrupted:
         return BaselineCheckResult(None)
     # No other node has repeated the games. A gating match is then the better judge.
     return BaselineCheckResult("" if is_gated else problem)
+
+
+def _has_repeat_lost_its_nodes(state: State, item: Work, suitable_nodes: set[str]) -> bool:
+    if item.status is WorkStatus.PENDING:
+        allowed_nodes = state.resource_needs(item.spec).peers
+        return bool(allowed_nodes) and suitable_nodes.isdisjoint(allowed_nodes)
+    return item.status in OPEN_WORK and is_on_unreachable_node(state, item)
 
 
 def _list_valid_matches(state: State, items: list[Work]) -> list[Match]:

@@ -78,3 +78,22 @@ def test_no_audit_when_disabled_or_uninformative():
         RecordMatch("m", CONFIG, build_pair_result("heuristic", "random", 1)),
     )
     assert queue_evaluation_spot_checks(reported.state) == []
+
+
+def test_an_audit_lists_only_reliable_nodes_that_can_run_it():
+    cluster = evaluated()
+    cluster.apply_steps(join_node("no-slots", slots=0))
+    cluster.advance_time(cluster.state.timing.suspect_after_ms, beating=("a", "no-slots"))
+    assert queue_evaluation_spot_checks(cluster.state) == []
+    cluster.apply_steps(join_node("c"))
+    assert queue_evaluation_spot_checks(cluster.state)[-1].needs.peers == ("c",)
+
+
+def test_an_audit_is_cancelled_when_its_nodes_are_dead():
+    cluster = evaluated()
+    *pins, audit = queue_evaluation_spot_checks(cluster.state)
+    cluster.apply_steps(*pins, audit)
+    cluster.advance_time(cluster.state.timing.dead_after_ms, beating=("a",))
+    cluster.apply_steps(*queue_evaluation_spot_checks(cluster.state))
+    assert cluster.status(audit.work) == "cancelled"
+    assert queue_evaluation_spot_checks(cluster.state) == []

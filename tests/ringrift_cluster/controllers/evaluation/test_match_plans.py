@@ -9,7 +9,6 @@ import pytest
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from ringrift_cluster.controllers.evaluation.match_plans import MAX_UNPLAYED, advance_match_plans
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.models import RefuseModel
@@ -205,7 +204,7 @@ def test_an_unattributed_failure_blames_the_player_without_games() -> None:
 def test_a_player_whose_file_is_lost_forfeits() -> None:
     cluster = arena()
     cluster.apply_steps(join_node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
-    cluster.advance_time(LOST_AFTER_MS + 2_000, beating=("a",))
+    cluster.advance_time(cluster.state.timing.dead_after_ms + 2_000, beating=("a",))
     play(cluster)
     row = cluster.state.plans["cup"]
     assert [(f.player, bool(f.reason)) for f in row.forfeits] == [(PLAYERS[0], True)]

@@ -14,7 +14,6 @@ from ringrift_cluster.controllers.training.promotion import (
     list_untested_candidates,
     run_gauntlets,
 )
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder
@@ -90,7 +89,7 @@ def verdicts(cluster: StateMachineCluster) -> list[str]:
 def test_a_lost_candidate_is_abandoned_and_does_not_block_others(level: int, status: ModelStatus) -> None:
     cluster = decided(league(level))
     assert len(waiting(cluster)) == 2
-    cluster.advance_time(LOST_AFTER_MS - 2_000, beating=("a", "b"))
+    cluster.advance_time(st.Timing().dead_after_ms - 2_000, beating=("a", "b"))
     assert run_gauntlets(cluster.state) == [], "its node may come back"
     cluster.advance_time(2_000, beating=("a", "b"))
     decided(cluster)
@@ -101,7 +100,7 @@ def test_a_lost_candidate_is_abandoned_and_does_not_block_others(level: int, sta
 
 @pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
 def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback(level: int) -> None:
-    cluster = decided(league(level)).advance_time(LOST_AFTER_MS, beating=("a", "c"))
+    cluster = decided(league(level)).advance_time(st.Timing().dead_after_ms, beating=("a", "c"))
     assert (run_gauntlets(cluster.state), queue_missing_rating_games(cluster.state)) == ([], [])
     cluster.apply_steps(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
@@ -136,7 +135,7 @@ def test_a_first_model_is_promoted_only_while_its_file_is_reachable() -> None:
 def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
     cluster = league()
     cluster.apply_steps(DropHolder(CANDIDATE, "c"), AddHolder(CANDIDATE, "worker"))
-    decided(cluster).advance_time(LOST_AFTER_MS, beating=("a", "b"))
+    decided(cluster).advance_time(st.Timing().dead_after_ms, beating=("a", "b"))
     assert (verdicts(cluster), len(waiting(decided(cluster)))) == ([GauntletStatus.RUNNING], 2)
 
 
@@ -171,7 +170,7 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
     cluster = league()
     cluster.apply_steps(*queue_missing_rating_games(cluster.state))
     (name,) = (work for work in cluster.state.work if work.startswith("rating-"))
-    cluster.advance_time(LOST_AFTER_MS, beating=("a", "c"))
+    cluster.advance_time(st.Timing().dead_after_ms, beating=("a", "c"))
     assert [
         command.work for command in queue_missing_rating_games(cluster.state) if isinstance(command, CancelWork)
     ] == [name]
@@ -253,7 +252,7 @@ def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> Non
 
 
 def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_waiting() -> None:
-    cluster = league_of("candidate").advance_time(LOST_AFTER_MS + 200_000)
+    cluster = league_of("candidate").advance_time(st.Timing().dead_after_ms + 200_000)
     cluster.apply_steps(DropHolder(CANDIDATE, "trainer"))
     assert list_untested_candidates(cluster.state, CONFIG) == []
     assert running(decided(cluster)) == []

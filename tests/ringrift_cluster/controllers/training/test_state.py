@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
+from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
 from statemachine.commands.artifacts import AddHolder, RemoveArtifacts
@@ -35,7 +35,7 @@ def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str
     states = states_of(models)
     files = {"newest state": states[1:], "all states": states, "newest model": [models[1].digest]}[unreachable]
     fleet.switch_off(*files)
-    fleet.idle(2 * LOST_AFTER_MS)
+    fleet.idle(3_600_000)
 
     fleet.assert_training_waits()
     assert {*states, *(model.digest for model in models)} <= fleet.state.artifacts.keys()
@@ -68,7 +68,7 @@ def test_a_queued_item_is_not_replaced_by_one_with_an_older_state_until_an_opera
     older, newest = states_of(fleet.train(2))
     training = fleet.next_training()
     fleet.switch_off(newest)
-    fleet.idle(2 * LOST_AFTER_MS)
+    fleet.idle(3_600_000)
     fleet.apply(CancelWork(training.work))
     fleet.idle(RETRY_AFTER_MS)
     fleet.assert_training_waits()

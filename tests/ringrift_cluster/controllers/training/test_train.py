@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
+from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import Command, encode_command, explain_invalid_command
@@ -184,7 +184,7 @@ def test_files_that_only_an_object_store_has_are_trained_on() -> None:
 def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> None:
     cluster = played(("g0", "a"), ("g1", "a"), ("lost", "b"))
     cluster.apply_steps(waiting := wanted(cluster))
-    cluster.advance_time(LOST_AFTER_MS - 2_000, beating=("a",))
+    cluster.advance_time(cluster.state.timing.suspect_after_ms - 2_000, beating=("a",))
     assert queue_training(cluster.state) == [], "the node may come back"
     cluster.advance_time(2_000, beating=("a",))
     (command,) = queue_training(cluster.state)
@@ -197,7 +197,7 @@ def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> Non
 def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None:
     cluster = played(("g0", "b"), ("g1", "b"))
     cluster.apply_steps(wanted(cluster))
-    cluster.advance_time(LOST_AFTER_MS, beating=("a",))
+    cluster.advance_time(cluster.state.timing.dead_after_ms, beating=("a",))
     cluster.apply_steps(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
@@ -210,12 +210,12 @@ def test_user_items_and_items_with_files_in_a_store_are_not_cancelled() -> None:
     cluster = played(("g0", "a"), ("g1", "b"))
     cluster.apply_steps(AddHolder(digest_of("g1"), store), join_node("gate", labels=(store,)))
     cluster.apply_steps(wanted(cluster))
-    cluster.advance_time(LOST_AFTER_MS, beating=("a",))
+    cluster.advance_time(cluster.state.timing.dead_after_ms, beating=("a", "gate"))
     assert queue_training(cluster.state) == []
     mine = played(("g0", "a"), ("g1", "b"))
     theirs = wanted(mine)
     mine.apply_steps(add_work("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
-    mine.advance_time(LOST_AFTER_MS, beating=("a",))
+    mine.advance_time(cluster.state.timing.dead_after_ms, beating=("a",))
     assert queue_training(mine.state) == []
 
 

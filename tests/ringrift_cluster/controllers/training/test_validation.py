@@ -15,7 +15,7 @@ from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
-from statemachine.commands.artifacts import DropHolder, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork2
@@ -126,6 +126,9 @@ def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
         fleet.run_round()
     assert fleet.state.work[match.work].status == "cancelled"
     assert fleet.refused == []
+    fleet.apply(AddHolder(NOISE, "node-0"))
+    new_items = [one for one in advance_candidate_baseline_checks(fleet.state) if isinstance(one, AddWork)]
+    assert NOISE in [item.inputs[0].digest for item in new_items], "a model that returns does not skip its check"
 
 
 def test_noise_in_an_empty_config_does_not_become_its_first_champion() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.configs import LimitKind, NewLimit, PauseConfig, ResumeConfig
 from statemachine.commands.jobs import StopJob
@@ -34,7 +33,7 @@ def switch_off_holder_of_newest_state(run: DirectedRun) -> None:
     holder = run.add_holder("holder", newest_state)
     run.lose_other_copies(newest_state, holder)
     holder.power_off()
-    run.run_for(minutes=LOST_AFTER_MS // MINUTE_MS)
+    run.run_for(minutes=30)
     run.send(ResumeConfig(SOLO_CONFIG))
     run.run_for(minutes=40)
     holder.power_on()

@@ -9,8 +9,6 @@ from executors.agent.options import AgentOptions
 from ringrift_cluster.cli.main import main
 from tests.support.node_processes import NodeProcess
 
-#: The files of a node that has been unreachable for this long count as lost.
-LOST_AFTER_MS = 8_000
 #: A node deletes a file that the cluster does not list once the file has this age.
 MIN_FILE_AGE_S = 5.0
 
@@ -23,8 +21,5 @@ class FastNode(NodeProcess):
 
 if __name__ == "__main__":
     options = partial(AgentOptions, blob_min_age_s=MIN_FILE_AGE_S, storage_every_s=0.5)
-    with (
-        patch("ringrift_cluster.controllers.work_items.LOST_AFTER_MS", LOST_AFTER_MS),
-        patch("ringrift_cluster.node.local_agent.AgentOptions", options),
-    ):
+    with patch("ringrift_cluster.node.local_agent.AgentOptions", options):
         main()

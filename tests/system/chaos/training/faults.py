@@ -8,8 +8,7 @@ import shutil
 import signal
 from collections.abc import Callable
 
-from tests.system.chaos.training.fast_node import LOST_AFTER_MS
-from tests.system.chaos.training.site import PLAYER, STORAGE, TRAINER, Site
+from tests.system.chaos.training.site import DEAD_AFTER_MS, PLAYER, STORAGE, TRAINER, Site
 
 #: Retention runs after every Raft log entry, and the heartbeats write several entries in this time.
 RETENTION_MARGIN_MS = 3_000
@@ -64,7 +63,7 @@ def storage_outage(site: Site) -> None:
     site.wait_for_replication()
     for name in (STORAGE, TRAINER):
         site.nodes[name].kill()
-    lost_at_ms = _read_clock_ms(site) + LOST_AFTER_MS + RETENTION_MARGIN_MS
+    lost_at_ms = _read_clock_ms(site) + DEAD_AFTER_MS + RETENTION_MARGIN_MS
     shutil.rmtree(site.nodes[TRAINER].folder)
     site.nodes[TRAINER].start()
     site.wait_for(lambda: _read_clock_ms(site) > lost_at_ms, "the files of the storage node to count as lost")

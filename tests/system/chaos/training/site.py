@@ -20,6 +20,7 @@ T = TypeVar("T")
 CONFIG = "counter_2p"
 WINDOW_GAMES = 3
 STORAGE, TRAINER, PLAYER = "f1", "f2", "f3"
+DEAD_AFTER_MS = 6_000
 #: The exit code with which a node asks its supervisor for a restart, after it has found a new cluster ID.
 EXIT_RESTART = 75
 WAIT_S = 90.0
@@ -42,7 +43,7 @@ def _build_settings(folder: Path) -> dict[str, Any]:
         "timing": {
             "heartbeat_ms": 1_000,
             "suspect_after_ms": 3_000,
-            "dead_after_ms": 6_000,
+            "dead_after_ms": DEAD_AFTER_MS,
             "grace_ms": 5_000,
             # A lease outlasts a restart, so that the cluster accepts every state that reaches a disk.
             "lease_ms": {"default": 30_000},
