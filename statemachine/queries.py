@@ -27,6 +27,7 @@ from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
@@ -145,6 +146,7 @@ class ClusterOverview(Struct, frozen=True):
 
     cluster: Cluster
     peers_total: int
+    peers_reliable: int
     peers_departed: int
     peers_by_status: dict[str, int]
     work_by_status: dict[str, int]
@@ -172,6 +174,7 @@ def cluster_overview(state: State) -> ClusterOverview:
     return ClusterOverview(
         cluster=state.cluster,
         peers_total=len(state.peers),
+        peers_reliable=count_reliable_nodes(state),
         peers_departed=len(state.index.departed),
         peers_by_status={str(k): v for k, v in state.index.peers_by_status.items()},
         work_by_status={str(k): v for k, v in state.index.work_by_status.items()},
@@ -244,3 +247,9 @@ def dump_tables(state: State, table: str = "") -> dict[str, Any]:
     """Return the rows as plain data, by table and key. Raises KeyError for an unknown table."""
     names = [table] if table else list(state.tables)
     return {name: {key: msgspec.to_builtins(row) for key, row in state.tables[name].items()} for name in names}
+
+
+def count_reliable_nodes(state: State) -> int:
+    """Count the nodes that satisfy `is_node_reliable`, without scanning all nodes."""
+    disconnected_count = sum(state.peers[name].status is PeerStatus.ALIVE for name in state.index.disconnected)
+    return state.index.peers_by_status[PeerStatus.ALIVE] - disconnected_count

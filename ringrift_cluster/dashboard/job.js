@@ -55,7 +55,7 @@ function gangSection(job, latestMembers) {
   const rows = Array.from({ length: job.needs.nodes }, (_, rank) => {
     const name = rank ? `${job.gang.first_job}.r${rank}` : job.gang.first_job;
     const member = [job, ...latestMembers].find((candidate) => candidate.job === name);
-    return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member.actual)];
+    return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member.actual, member.replaced)];
   });
   return h("section", { key: "gang", id: "gang", class: "card" },
     h("h2", null, `Gang of ${pluralize(rows.length, "node")}`, h("small", null, "each rank has its own logs, and rank 0 reports the outputs")),
@@ -67,7 +67,7 @@ function attemptsSection(job, attempts, item) {
     h("h2", null, "Attempts", item && item.grants > attempts.length && h("small", null, `the last ${number(attempts.length)} of ${number(item.grants)}`)),
     table(["Job", "Node", "Status", "Duration"], attempts.map((attempt) => [
       [jobName(attempt.job, attempt.job === job.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
-      link("node", attempt.peer), jobStatus(attempt.actual), duration(attempt),
+      link("node", attempt.peer), jobStatus(attempt.actual, attempt.replaced), duration(attempt),
     ]), [3]));
 }
 
@@ -103,7 +103,7 @@ export const job = {
     const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
     return [
       h("header", { class: "view-header" },
-        h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record.actual)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
+        h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record.actual, record.replaced)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
         isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
       record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
       details(record, item),

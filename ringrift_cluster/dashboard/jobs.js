@@ -12,7 +12,7 @@ const JOB_STATUSES = [ALL, [ACTIVE_JOBS, "active"], ["failed,lost", "failed or l
 const WORK_STATUSES = [ALL, "pending", ["claimed", "starting"], "running", "completed", "failed", "cancelled", "expired"];
 
 /** Render a job's status. The API calls an assigned job "pending", which users would mistake for a queued item. */
-export const jobStatus = (status) => badge(status, status === "pending" ? "assigned" : status);
+export const jobStatus = (status, isReplaced) => (isReplaced ? badge("replaced") : badge(status, status === "pending" ? "assigned" : status));
 export const workStatus = (status) => badge(status, status === "claimed" ? "starting" : status);
 
 /** Render a job's progress toward its first target, or return null if the job has no target. */
@@ -32,7 +32,7 @@ const TYPE_AND_CONFIG = [
 ];
 const JOB_COLUMNS = [
   { title: "Job", sort: "job", cell: (row) => [jobLink(row.job), configNote(row), message(row.error)] },
-  { title: "Status", sort: "status", cell: (row) => [jobStatus(row.status), row.status === "running" && jobProgress(row)] },
+  { title: "Status", sort: "status", cell: (row) => [jobStatus(row.status, row.replaced), row.status === "running" && !row.replaced && jobProgress(row)] },
   ...TYPE_AND_CONFIG,
   { title: "Node", sort: "node", optional: true, cell: (row) => link("node", row.node) },
   { title: "Duration", sort: "duration", numeric: true, optional: true, cell: (row) => (row.duration_ms || row.status === "succeeded" ? formatDuration(row.duration_ms) : "–") },

@@ -38,11 +38,12 @@ async function readRunsOfConfig(config, limit) {
   // Only rank 0 of a gang records losses.
   const { rows, total } = await readCached(withParams("search/jobs", { work_type: "training", config, members: "false", limit: Math.min(3 * limit, 1_000) }), 9, 60);
   const attemptsByItem = [...Map.groupBy(rows, (job) => job.work_id).values()];
-  const runs = attemptsByItem.slice(0, limit).reverse().map(([job]) => {
+  const runs = attemptsByItem.slice(0, limit).reverse().map((attempts) => {
+    const job = attempts.find((attempt) => !attempt.replaced) ?? attempts[0];
     const run = runsByJob.get(job.job) ?? { nextMs: 0 };
     runsByJob.delete(job.job);
     runsByJob.set(job.job, run);
-    return Object.assign(run, { job, isRunning: ACTIVE_JOBS.split(",").includes(job.status) });
+    return Object.assign(run, { job, isRunning: !job.replaced && ACTIVE_JOBS.split(",").includes(job.status) });
   });
   return { config, runs, hasEarlierRuns: attemptsByItem.length > limit || total > rows.length };
 }

@@ -48,7 +48,7 @@ function jobsPanel() {
     h("h2", { id: "active-jobs-title" }, "Active jobs", h("small", null, h("a", { href: "#jobs?status=failed,lost" }, "Failed jobs"))),
     !rows ? loading() : rows.length === 0 ? h("p", { class: "empty" }, "No jobs are active.") : table(["Job", "Node", "Progress", "Duration"], rows.map((job) => [
       [jobLink(job.job), h("span", { class: "dim" }, job.config || job.work_type)], link("node", job.node),
-      jobProgress(job) ?? jobStatus(job.status), job.duration_ms ? formatDuration(job.duration_ms) : "–",
+      (!job.replaced && jobProgress(job)) || jobStatus(job.status, job.replaced), job.duration_ms ? formatDuration(job.duration_ms) : "–",
     ]), [3]),
     total > rows?.length && h("p", { class: "more" }, h("a", { href: withParams("#jobs", { status: ACTIVE_JOBS }) }, `and ${number(total - rows.length)} more`)),
   ];

@@ -46,7 +46,7 @@ export async function workDialog(name, actionForm) {
         ["Counters", formatCounts(item.counts)],
         ["Last error", item.error_class && h("div", { class: "error", tabindex: 0 }, `${item.error_class}: ${item.reason}`)],
       ]),
-      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job.actual), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
+      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job.actual, job.replaced), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
       hasScope("submit") && (isUnfinished
         ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })
         : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }))),

@@ -20,6 +20,7 @@ from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
 
 
 class Activity(NamedTuple):
@@ -77,7 +78,10 @@ def _describe_running_work(state: State, key: str, stages: Mapping[str, StageOve
     if "training" in running:
         job = state.jobs.get(running["training"].job)
         work_type = job.work_type if job else "training"
-        return Activity(ConfigState.RUNNING, "creating the first model" if work_type == "initial" else work_type)
+        summary = "creating the first model" if work_type == "initial" else work_type
+        if job and (replaced_jobs := list_reinstatable_jobs(state, state.work[job.work])):
+            summary += f" (moved from {replaced_jobs[-1].peer})"
+        return Activity(ConfigState.RUNNING, summary)
     if "selfplay" in running:
         return Activity(ConfigState.RUNNING, f"self-play: {running['selfplay'].summary}")
     is_playing = "gating" in running if stages else count_live_items(state, key, "evaluation") > 0

@@ -20,6 +20,7 @@ from ringrift_cluster.scheduler.node_selection import NodeRequirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
 from statemachine.jobs import start_failures
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -35,6 +36,7 @@ REMEDIES = {
     "draining": "run `ringrift-node nodes undrain {node}` to resume scheduling",
     "held": "run `ringrift-node nodes undrain {node}` to lift the quarantine",
     "peer_suspect": "scheduling resumes when the node sends heartbeats again; if its process has exited, restart it",
+    "peer_disconnected": "scheduling resumes when the connection is back; see `ringrift-node cluster voters list`",
     "peer_dead": "restart the node",
     "peer_left": "restart the node",
     "disk": "free disk space on the node",
@@ -210,8 +212,8 @@ def explain_lack_of_capacity(
 
 
 def is_job_on_unreachable_node(state: State, job: Job) -> bool:
-    """Return whether a job is active only because its lease has outlasted the heartbeats of its node."""
-    return job.actual in LIVE_JOB and not job.claim and state.peers[job.peer].status is not PeerStatus.ALIVE
+    """Return whether a job is active only because its lease has outlasted the contact with its node."""
+    return job.actual in LIVE_JOB and not job.claim and not is_node_reliable(state.peers[job.peer])
 
 
 def append_node_remedy(obstacle: Obstacle, peer: Peer) -> Obstacle:
@@ -245,4 +247,4 @@ def copy_node_as_healthy(peer: Peer) -> Peer:
         gpus.append(replace(gpu, fault=fault, foreign_bytes=peer.get_gpu_sharing(gpu.uuid).desktop_bytes))
     facts = replace(peer.facts, not_ready="", gpus=tuple(gpus), disk_free_bytes=peer.facts.disk_bytes)
     healthy = replace(peer, left="", status=PeerStatus.ALIVE, draining=False, held_until_ms=0, gpu_drains=())
-    return replace(healthy, facts=facts)
+    return replace(healthy, facts=facts, disconnected=False)

@@ -17,11 +17,12 @@ from ringrift_cluster.controllers.work_items import find_queue_obstacle
 from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_replacement
 from statemachine.commands.origins import Purpose
 from statemachine.jobs import input_waits
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.schema.jobs import Job
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.gang_members import list_gang_members
@@ -76,7 +77,8 @@ class PipelineInspector:
         for names in self._state.index.live_jobs.values():
             for name in names:
                 job = self._state.jobs[name]
-                item_ids.setdefault((job.config, job.work_type), []).append(job.work)
+                if not job.replaced:
+                    item_ids.setdefault((job.config, job.work_type), []).append(job.work)
         return item_ids
 
     def iter_live_items(self, key: str, stage: str) -> Iterator[Work]:
@@ -132,6 +134,7 @@ def _describe_open_item(state: State, last_item: Work) -> StageObstacle:
         return StageObstacle(Wait.WORK, f"{name} is queued", remedy, work=name)
     for job in list_gang_members(state.jobs, state.jobs[last_item.job]):
         if is_job_on_unreachable_node(state, job):
+            remedy = advise_on_enabling_replacement(state, last_item) or remedy
             return StageObstacle(Wait.NODE, f"{name} is on {job.peer}, which is unreachable", remedy, work=name)
         if _waits_for_file_of_unreachable_node(state, job):
             return StageObstacle(Wait.NODE, f"{name} waits for a file of an unreachable node", remedy, work=name)
@@ -141,7 +144,7 @@ def _describe_open_item(state: State, last_item: Work) -> StageObstacle:
 def _waits_for_file_of_unreachable_node(state: State, job: Job) -> bool:
     if not input_waits.is_preparing(job):
         return False
-    unreachable_nodes = {name for name, node in state.peers.items() if node.status is not PeerStatus.ALIVE}
+    unreachable_nodes = {name for name, node in state.peers.items() if not is_node_reliable(node)}
     if not unreachable_nodes:
         return False
     return any(unreachable_nodes.issuperset(file.holders) for file in input_waits.iter_missing_files(state, job))

@@ -28,7 +28,7 @@ from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -248,8 +248,14 @@ def _find_job_with_program_error(state: State, item: Work) -> Job | None:
     if not item.error_class or item.error_class in NO_PROGRAM_ERROR:
         return None
     is_finished = item.status in (WorkStatus.PENDING, WorkStatus.FAILED)
-    job = state.jobs.get(f"{item.work}.{item.grants if is_finished else item.grants - 1}")
+    job = state.jobs.get(get_last_job_id(item)) if is_finished else _find_previous_job(state, item)
     return find_member_that_failed_gang(state.jobs, job) if job else None
+
+
+def _find_previous_job(state: State, item: Work) -> Job | None:
+    """Return the job that a live item had before its latest assignment, skipping replaced jobs."""
+    jobs = (state.jobs.get(f"{item.work}.{number}") for number in range(item.grants - 1, 0, -1))
+    return next((job for job in jobs if job and not job.replaced), None)
 
 
 def _has_got_further(job: Job, failed_job: Job) -> bool:

@@ -34,6 +34,7 @@ from ringrift_cluster.diagnostics.node_survey import (
 )
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
+from ringrift_cluster.diagnostics.unreachable_jobs import describe_replaced_job, describe_wait_for_unreachable_node
 from ringrift_cluster.diagnostics.waiting_tests import explain_tests_that_avoid_node
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
@@ -42,16 +43,15 @@ from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_no
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.origins import is_pipeline_item
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import SSH, Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work import availability, gang_members
+from statemachine.work import availability
 from statemachine.work.eligibility import (
     Obstacle,
     find_item_obstacle,
@@ -109,7 +109,8 @@ class SchedulingExplainer:
     def explain_item(self, item: Work) -> Why:
         """Explain a work item's current status."""
         if item.status is WorkStatus.PENDING:
-            return self._explain_pending_item(item)
+            explanation = self._explain_pending_item(item)
+            return replace(explanation, sentence=explanation.sentence + describe_replaced_job(self._state, item))
         if item.status not in LIVE_WORK:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
@@ -135,7 +136,8 @@ class SchedulingExplainer:
         if obstacle := find_input_transfer_obstacle(self._state, job) or find_output_upload_obstacle(self._state, job):
             message += f"; {obstacle.detail}"
             reasons = (Reason(obstacle.code, 1, obstacle.detail),)
-        message += self._describe_wait_for_unreachable_node(job) or self._describe_possible_upload(job)
+        message += describe_wait_for_unreachable_node(self._state, job) or self._describe_possible_upload(job)
+        message += describe_replaced_job(self._state, item)
         return Why(item.status, message, reasons)
 
     def _describe_possible_upload(self, job: Job) -> str:
@@ -146,24 +148,10 @@ class SchedulingExplainer:
             return ""
         return f"; {job.peer} is ephemeral, so the program may have ended while the node is still uploading its outputs"
 
-    def _describe_wait_for_unreachable_node(self, first_job: Job) -> str:
-        """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
-        state = self._state
-        jobs = gang_members.list_gang_members(state.jobs, first_job)
-        unreachable_jobs = [job for job in jobs if is_job_on_unreachable_node(state, job)]
-        if not unreachable_jobs:
-            return ""
-        job = max(unreachable_jobs, key=lambda job: lease_end_ms(job, state.peers))
-        node = state.peers[job.peer]
-        wait_s = max(lease_end_ms(job, state.peers) - state.now_ms + 999, 0) // 1000
-        text = f"; {node.peer} is {node.status}, and unless it returns, the item is requeued within {wait_s} s"
-        if node.status is PeerStatus.DEAD:
-            text += f"; {availability.describe_node_retirement(state, node.peer)} to release the item"
-        return text
-
     def explain_stalled_queue(self) -> Why | None:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
-        if self._state.index.total_live_jobs or not self._state.index.work_by_status[WorkStatus.PENDING]:
+        index = self._state.index
+        if index.total_live_jobs > len(index.replaced_jobs) or not index.work_by_status[WorkStatus.PENDING]:
             return None
         if self._find_cluster_wide_obstacle() is None and not all(
             allocation.jobs for allocation in self._forecast.next_pass.allocations.values()
@@ -288,6 +276,8 @@ class SchedulingExplainer:
             # change, because it is stored with refused commands.
             config = state.index.root_config(item.spec.config)
             return replace(obstacle, detail=f"{config} is paused; run `ringrift-node resume {config}` to continue")
+        if obstacle is not None and obstacle.code == "job_returned":
+            return replace(obstacle, detail=f"{obstacle.detail}; the item is about to continue with that job")
         if obstacle is None and not item.spec.template:
             messages = [
                 work_defaults.explain_wait_for_external_worker(state, item.spec),

@@ -13,6 +13,7 @@ from ringrift_cluster.fleet import inventory
 from ringrift_cluster.monitoring.bill import get_hourly_price_cents
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
+from statemachine.nodes.reliability import describe_node_status, is_node_reliable
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -57,7 +58,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
             running += _count_allocated_gpus_or_cpu_slots(peer, running_jobs)
             if row.state == "unreachable":
                 unreachable += row.capacity
-    alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
+    alive = [peer for peer in peers if is_node_reliable(peer) and not peer.left]
     with_address = (peer for peer in sorted(alive, key=lambda peer: peer.peer not in voters) if peer.address)
     return rows, NodeSummary(
         at_ms=state.now_ms,
@@ -72,9 +73,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
         currency=state.billing.currency,
         by_state=dict(Counter(row.state for row in rows)),
         unreachable={
-            peer.peer: peer.heard_at_ms
-            for peer in peers
-            if peer.status is not PeerStatus.ALIVE and not peer.may_be_absent
+            peer.peer: peer.heard_at_ms for peer in peers if not is_node_reliable(peer) and not peer.may_be_absent
         },
         missing=inventory.list_machines_without_node(state),
         live_voters=[peer.peer for peer in alive if peer.peer in voters],
@@ -111,7 +110,7 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
 
 def _count_allocated_gpus_or_cpu_slots(peer: Peer, jobs: Sequence[Job]) -> int:
     """Count the GPUs or CPU slots that the jobs occupy. The activity of an unreachable node is unknown."""
-    if peer.status is not PeerStatus.ALIVE or peer.left:
+    if not is_node_reliable(peer) or peer.left:
         return 0
     if peer.facts.gpus:
         return len({uuid for job in jobs for uuid in job.gpus} & {gpu.uuid for gpu in peer.facts.gpus})
@@ -126,8 +125,9 @@ def _classify_node_state(peer: Peer, capacity: int, allocated: int) -> tuple[Nod
     """Return a node's state and, if it cannot be given jobs, the reason."""
     if _has_left_cluster(peer):
         return "left", f"left the cluster: {peer.left or 'the ephemeral node stopped sending heartbeats'}"
-    if peer.status is not PeerStatus.ALIVE:
-        return "unreachable", f"{peer.status}: no recent heartbeat"
+    if not is_node_reliable(peer):
+        cause = "no connection to the leader" if peer.disconnected else "no recent heartbeat"
+        return "unreachable", f"{describe_node_status(peer)}: {cause}"
     if peer.draining:
         return "unschedulable", f"drained: {peer.drain_reason or 'no reason given'}"
     if peer.held_until_ms:

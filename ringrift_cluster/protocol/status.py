@@ -116,7 +116,7 @@ class Status(Struct, frozen=True):
     is_leader: bool
     leader_id: str | None
     leader_address: str | None
-    #: Number of nodes that send heartbeats.
+    #: Number of nodes that send heartbeats and are not disconnected.
     alive_peers: int
     #: Number of nodes in the cluster.
     total_peers: int

@@ -91,6 +91,8 @@ class JobRow(Struct, frozen=True):
     total: dict[str, int]
     #: The first line of the job's error.
     error: str
+    #: Whether the work item has continued without this job.
+    replaced: bool = False
 
 
 class JobTable(Struct, frozen=True):

@@ -11,3 +11,8 @@ from statemachine.schema.peers import Peer, PeerStatus
 def is_node_reliable(peer: Peer) -> bool:
     """Return whether a node sends heartbeats, and the leader has not lost its connection to the node."""
     return peer.status is PeerStatus.ALIVE and not peer.disconnected
+
+
+def describe_node_status(peer: Peer) -> str:
+    """Return the status that people see. `PeerStatus` has no value for a disconnected node."""
+    return "disconnected" if peer.disconnected and peer.status is PeerStatus.ALIVE else peer.status

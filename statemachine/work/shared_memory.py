@@ -47,7 +47,7 @@ def can_remaining_nodes_run_item(state: State, item: Work) -> bool:
         if name in excluded_nodes or peer.status is PeerStatus.DEAD:
             continue
         # Missed heartbeats and a quarantine pass, so the item can wait for such a node.
-        recovered_peer = replace(peer, status=PeerStatus.ALIVE, held_until_ms=0)
+        recovered_peer = replace(peer, status=PeerStatus.ALIVE, disconnected=False, held_until_ms=0)
         pools = iter_gang_pools_of_node(recovered_peer, needs) if needs.nodes > 1 else [(None, recovered_peer)]
         for pool, member in pools:
             if find_node_obstacle(member, spec.work_type, needs, (), state.limits, missing_programs) is None:

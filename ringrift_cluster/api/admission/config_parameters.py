@@ -112,7 +112,8 @@ class ConfigParameters:
         displayed_values = flatten_config(format_setting_units("config", data))
         self.texts = {path: format_value(displayed_values[path]) for path in self.values}
         self._paths_by_last_name: dict[str, list[str]] = {}
-        for path in (*self.values, *self._unset_paths):
+        # `replace_jobs` has no value while the programs determine its default, but it can always be set.
+        for path in dict.fromkeys((*self.values, *self._unset_paths, "replace_jobs")):
             # An entry of a schedule needs its full path, so that the short name means the parameter itself.
             if ".params_by_games." not in path:
                 self._paths_by_last_name.setdefault(normalize_parameter_name(path).rpartition(".")[2], []).append(path)

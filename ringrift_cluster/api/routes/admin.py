@@ -38,6 +38,7 @@ from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.errors import Code
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.indexes.deadlines import lease_end_ms
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.replica import Consistency
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PeerStatus
@@ -246,12 +247,15 @@ def find_stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
     stale = []
     for peer, job_ids in state.index.live_jobs.items():
         peer_record = state.peers.get(peer)
+        is_reliable = peer_record is not None and is_node_reliable(peer_record)
         for job_id in job_ids:
             job = state.jobs[job_id]
+            if job.replaced:
+                continue  # The job holds no work item that a reset could release.
             lease_remaining_ms = lease_end_ms(job, state.peers) - state.now_ms
             unresponsive_ms = job.lease_ms - lease_remaining_ms
             status = peer_record.status if peer_record else "unknown"
-            is_unresponsive = unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
+            is_unresponsive = unresponsive_ms >= silent_ms if job.claim else not is_reliable
             if lease_remaining_ms <= 0 or is_unresponsive:
                 stale.append(
                     StaleJob(

@@ -153,7 +153,7 @@ def _build_config_view(state: State, key: str, call: RequestContext) -> ConfigVi
         paused_at_ms=control.paused_at_ms,
         limits=config_limits.list_limits(state, root),
         currency=state.billing.currency,
-        running_jobs=sum(is_pipeline_item(state.work[job.work]) for job in own_jobs),
+        running_jobs=sum(is_pipeline_item(state.work[job.work]) for job in own_jobs if not job.replaced),
         overrides=overrides,
         follows_project=root == key and config_changes.follows_project(state, key),
         clock_ms=state.now_ms,

@@ -36,9 +36,10 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.errors import UNDECODABLE, Code
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.models import Model
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import Peer
 from statemachine.state import State
 
 router = APIRouter(tags=["games"], route_class=ApiRoute)
@@ -227,9 +228,7 @@ def _rank_nodes_to_run_model(state: State, model: Model) -> list[str]:
     artifact = state.artifacts.get(model.digest)
     if artifact is None:
         raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
-    candidates = [
-        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_node_schedulable(peer)
-    ]
+    candidates = [peer for peer in state.peers.values() if is_node_reliable(peer) and _is_node_schedulable(peer)]
 
     def node_sort_key(peer: Peer) -> tuple[bool, int]:
         return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
@@ -255,9 +254,9 @@ def _rank_nodes_to_read_game_file(state: State, digest: str, own_node_id: str) -
         return not _is_node_schedulable(peer), peer.peer != own_node_id, peer.peer
 
     holders = [state.peers[name] for name in artifact.holders if name in state.peers]
-    candidates = [peer for peer in holders if peer.status is PeerStatus.ALIVE]
+    candidates = [peer for peer in holders if is_node_reliable(peer)]
     candidates = candidates or [
-        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_node_schedulable(peer)
+        peer for peer in state.peers.values() if is_node_reliable(peer) and _is_node_schedulable(peer)
     ]
     return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
         :MAX_NODES_TRIED

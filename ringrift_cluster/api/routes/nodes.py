@@ -31,6 +31,8 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.artifacts import last_copies
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.errors import Code
+from statemachine.nodes.reliability import is_node_reliable
+from statemachine.queries import count_reliable_nodes
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import Beat
 
@@ -51,7 +53,7 @@ def list_gpus(state: CurrentState, query: Query[NodeIdFilter]) -> GpuList:
             continue
         drains = {drain.gpu: drain for drain in peer.gpu_drains}
         jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer.peer)]
-        schedulable = peer.status == "alive" and not peer.draining and not peer.facts.not_ready
+        schedulable = is_node_reliable(peer) and not peer.draining and not peer.facts.not_ready
         for gpu in peer.facts.gpus:
             job_ids = [job.job for job in jobs if gpu.uuid in job.gpus]
             drain = drains.get(gpu.uuid)
@@ -91,7 +93,7 @@ def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     """List all known nodes."""
     validate_status_filter(query.status, PeerStatus)
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
-    alive = state.index.peers_by_status[PeerStatus.ALIVE]
+    alive = count_reliable_nodes(state)
     return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
 
 

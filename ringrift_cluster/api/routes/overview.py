@@ -29,8 +29,8 @@ from ringrift_cluster.protocol.pipeline import Pipeline
 from statemachine import queries
 from statemachine.accounting import prices
 from statemachine.artifacts.shortfall import count_files_without_holder
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.figures import Totals
-from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
@@ -151,7 +151,7 @@ def _summarize_resources(state: State) -> Overview:
     gpu_count = busy_count = 0
     quarantined_nodes = []
     for peer in state.peers.values():
-        if peer.status is not PeerStatus.ALIVE:
+        if not is_node_reliable(peer):
             continue
         if peer.held_until_ms:
             quarantined_nodes.append(QuarantinedNode(peer.peer, peer.held_reason, peer.held_until_ms))

@@ -76,7 +76,9 @@ def build_schedule_response(state: State) -> Schedule:
     priority_by_config = compute_config_priorities(state, progress_by_config)
     nodes = get_node_cache(state)
     nodes.refresh(state)
-    balance = FairShareBalance(state, RunningJobUsage(jobs), compute_config_shares(priority_by_config))
+    balance = FairShareBalance(
+        state, RunningJobUsage([job for job in jobs if not job.replaced]), compute_config_shares(priority_by_config)
+    )
     max_jobs = build_max_jobs_per_gpu_function(state)
     return Schedule(
         kinds=[

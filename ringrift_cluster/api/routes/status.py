@@ -41,7 +41,6 @@ from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.branches import BranchStatus
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
@@ -193,7 +192,7 @@ def build_cluster_status_response(
         services.process,
         is_leader=status.role == "leader",
         leader_address=services.get_leader_http_address(),
-        alive_peers=overview.peers_by_status.get(PeerStatus.ALIVE, 0),
+        alive_peers=overview.peers_reliable,
         total_peers=overview.peers_total,
         known_peers=overview.peers_total,
         uptime_seconds=round(services.monotonic_s() - services.process.started_s, 3),

@@ -48,10 +48,10 @@ from ringrift_cluster.protocol.tables import (
     WorkTable,
 )
 from statemachine.evaluation.elo import get_config_match_results
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Ranking
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
@@ -120,6 +120,7 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             counts=job.counts,
             total=job.total,
             error=_truncate_to_first_line(job.error),
+            replaced=bool(job.replaced),
         )
         for job in page
     ]
@@ -127,7 +128,7 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
 
 
 def _is_node_alive(state: State, node: str) -> bool:
-    return node in state.peers and state.peers[node].status is PeerStatus.ALIVE
+    return node in state.peers and is_node_reliable(state.peers[node])
 
 
 @router.get("/search/work", dependencies=[READ])

@@ -55,7 +55,7 @@ from statemachine import queries
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, DismissFailures, RetryWork
 from statemachine.errors import Code, Rejected
 from statemachine.models import lineage
-from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.work import gang_members
 
@@ -286,7 +286,9 @@ def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> Work
     if item is None:
         raise Problem(Code.NOT_FOUND, f"no work item {work_id!r} is known; its retention period may have expired")
     numbers = range(item.grants, max(item.grants - MAX_LISTED_JOBS, 0), -1)
-    jobs = [job for n in numbers if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
+    # Clients take the first job for the item's log and outputs, so a reinstated job precedes its replacement.
+    job_ids = dict.fromkeys((get_last_job_id(item), *(f"{work_id}.{number}" for number in numbers)))
+    jobs = [state.jobs[job_id] for job_id in job_ids if job_id in state.jobs][:MAX_LISTED_JOBS]
     latest_job = jobs[0] if jobs else None
     derivation = lineage.build_lineage_record(state, item, latest_job) if latest_job is not None else None
     digests = [work_input.digest for work_input in item.spec.inputs] + (

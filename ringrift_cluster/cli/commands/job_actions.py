@@ -125,6 +125,12 @@ def _resolve_item(client: Client, text: str) -> tuple[str, Job | None]:
 
 def _resolve_item_to_cancel(client: Client, text: str) -> str:
     work_id, job = _resolve_item(client, text)
+    if job is not None and job.replaced:
+        raise fail(
+            f"the job {job.job} has been replaced. To cancel its work item, including the replacement, run "
+            f"`ringrift-node jobs cancel {job.work}`.",
+            EXIT_REFUSED,
+        )
     if job is not None and job.actual not in LIVE_JOB:
         # A later attempt may be running, which the user has not named.
         raise fail(

@@ -108,6 +108,8 @@ def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[
 
 def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     state = "runs" if job.actual in LIVE_JOB else str(job.actual)
+    if job.replaced:
+        state = "replaced"
     try:
         report = client.job_losses(job.job, most=EXPORT_POINTS if folder else SUMMARY_POINTS)
     except ClientError as error:

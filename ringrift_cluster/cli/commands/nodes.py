@@ -27,6 +27,7 @@ from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopySummary
+from statemachine.nodes.reliability import describe_node_status
 from statemachine.schema.peers import Peer
 
 app = Group(help="List, drain, restart and retire nodes and their GPUs.")
@@ -41,6 +42,7 @@ def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
         "+disk_for_jobs:bytes release=facts.release +address note"
     )
     cells: Cells = {
+        "status": describe_node_status,
         "gpus": lambda row: len(row.facts.gpus),
         "disk_for_jobs": _get_disk_bytes_for_jobs,
         "note": _format_node_conditions,
@@ -60,7 +62,9 @@ def show_node(call: CliContext, node_id: Node) -> None:
 
 def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) -> Iterable[Printable]:
     node, facts = view.peer, view.peer.facts
-    yield format_headline(node.peer, node.status, f", last heard {format_time_ago(node.heard_at_ms, clock_ms)}")
+    yield format_headline(
+        node.peer, describe_node_status(node), f", last heard {format_time_ago(node.heard_at_ms, clock_ms)}"
+    )
     activity, *reasons = format_explanation(view.why) if view.why else [""]
     disk_bytes = _get_disk_bytes_for_jobs(node)
     free_memory = f", {format_byte_size(node.load.ram_free_bytes)} free" if node.load else ""

@@ -71,7 +71,7 @@ def _refresh_reachable_voters(client: Client, value: Status) -> Status:
 
 
 def _refresh_voter_alerts(value: Status) -> Status:
-    """Show the leader's alerts about voters, which another node lists only after `timing.suspect_after_ms`."""
+    """Show the leader's alerts about voters, which another node lists only after a delay."""
     silent_voters = set(value.voters) - set(value.voters_heard)
     others = [alert for alert in value.alarms if alert.kind != VOTER_SILENT.name or alert.node not in silent_voters]
     return replace(value, alarms=(*find_voter_alerts(value.voters, silent_voters), *others))

@@ -18,8 +18,9 @@ from ringrift_cluster.cli.render.format import format_byte_size, get_first_line
 from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Why
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import Peer
 from statemachine.schema.work import WorkStatus
 
 
@@ -85,7 +86,7 @@ def _format_item_explanation(name: str, value: Why) -> Iterable[Printable]:
 
 def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable]:
     """Yield the memory usage of each GPU of a node, or nothing if the usage is unavailable."""
-    if not peer.facts.gpus or peer.status is not PeerStatus.ALIVE:
+    if not peer.facts.gpus or not is_node_reliable(peer):
         return
     # These lines are optional, so the command waits only briefly for a node that is unreachable.
     with call.connect(retry_s=0.5) as client:

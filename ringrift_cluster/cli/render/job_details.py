@@ -34,7 +34,7 @@ def format_job_details(job: Job, clock_ms: int, name: str = "") -> Iterator[Prin
     """Yield the job's state, the cause of that state and the next step, followed by the details."""
     ended = f" {format_time_ago(job.finished_at_ms, clock_ms)}" if job.finished_at_ms else ""
     yield format_headline(job.job, _get_job_status(job), f" on {job.peer}{ended}")
-    has_failed = job.actual in (Actual.FAILED, Actual.LOST)
+    has_failed = job.actual in (Actual.FAILED, Actual.LOST) and not job.replaced
     log_command = f"`ringrift-node logs {job.job}{' --follow' if job.actual in LIVE_JOB else ''}`"
     yield Fields(
         {
@@ -74,6 +74,8 @@ def format_error_output(source: str, error: str) -> Iterator[str]:
 
 
 def _get_job_status(job: Job) -> str:
+    if job.replaced:
+        return "replaced"
     return "stopping" if job.actual in LIVE_JOB and job.desired is Desired.STOP else job.actual
 
 
@@ -81,6 +83,8 @@ def _describe_job_cause(job: Job) -> str:
     """Return the job's error, the reason that it was stopped, or the error that last restarted its program."""
     if job.error or job.reason:
         return job.error or job.reason
+    if job.replaced:
+        return f"{job.peer} stopped responding"
     restarts = job.restarts
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
 

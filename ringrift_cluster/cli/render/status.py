@@ -34,7 +34,9 @@ DEGRADING_KINDS = frozenset(
         NODE_UNREACHABLE.name,
         NODE_DEGRADED.name,
         TASK_FAILING.name,
-        "unserved_champion",  # Importing its module would slow down the start of every `status`.
+        # Importing the modules of these two kinds would slow down the start of every `status`.
+        "unserved_champion",
+        "lease_wait",
         *NodeProblemCode,
     }
 )

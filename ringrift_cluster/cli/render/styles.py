@@ -29,9 +29,11 @@ class Style(StrEnum):
 _STATES = {
     Style.GOOD: "ok healthy alive up ready succeeded completed passed accepted promoted champion valid synced",
     Style.ACTIVE: "running claimed starting stopping syncing active busy leader",
-    Style.WARNING: "pending queued waiting paused draining drained suspect degraded warn warning inconclusive late",
+    Style.WARNING: (
+        "pending queued waiting paused draining drained suspect disconnected degraded warn warning inconclusive late"
+    ),
     Style.BAD: "failed fail error dead down lost unreachable unhealthy rejected expired quarantined regressed",
-    Style.DIM: "cancelled stopped skipped skip retired disabled dismissed revoked",
+    Style.DIM: "cancelled stopped replaced skipped skip retired disabled dismissed revoked",
 }
 STATE_STYLES = {state: style for style, states in _STATES.items() for state in states.split()}
 

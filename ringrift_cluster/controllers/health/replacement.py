@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringrift_cluster.projects.game_modules import is_game_module_template
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob, RevokeJob, StopJob
 from statemachine.commands.origins import Purpose
@@ -47,7 +48,7 @@ def is_replacement_enabled(state: State, item: Work) -> bool:
     if config is not None and config.replace_jobs is not None:
         return config.replace_jobs
     template = state.template(item.spec.template)
-    if template is None or template.project:
+    if template is None or (template.project and not is_game_module_template(template)):
         return False
     return any(argument.startswith(BUILTIN_PROGRAM_PREFIX) for argument in template.argv)
 

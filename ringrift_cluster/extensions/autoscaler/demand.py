@@ -119,7 +119,7 @@ def _iter_resources_held_by_growth(state: State) -> Iterator[tuple[Peer, Needs]]
         return
     for names in state.index.live_jobs.values():
         for job in (state.jobs[name] for name in names):
-            if job.config in attempts and job.peer in state.peers:
+            if job.config in attempts and job.peer in state.peers and not job.replaced:
                 needs = state.resource_needs(state.work[job.work].spec)
                 is_exclusive = needs_whole_gpu(job.work_type, needs)
                 yield state.peers[job.peer], replace(needs, vram_bytes=0) if is_exclusive else needs

@@ -36,7 +36,7 @@ class NodeCapacityForecast:
         rented: Collection[str],
     ) -> None:
         self._state = state
-        healthy_nodes = [replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes]
+        healthy_nodes = [replace(node, status=PeerStatus.ALIVE, disconnected=False, held_until_ms=0) for node in nodes]
         self._demands = demands
         self.items = sum(demand.items for demand in demands)
         self.node_count = len(nodes)

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import Peer
 
 NO_LEADER = AlertKind("no_leader", "The responding node knows of no leader.")
 VOTER_SILENT = AlertKind("voter_silent", "A voter is unreachable.")
@@ -43,7 +44,7 @@ def find_voter_alerts(voters: Collection[str], silent_voters: Collection[str]) -
 
 def find_unreachable_node_alerts(nodes: Iterable[Peer], silent_voters: Collection[str], now_ms: int) -> Iterator[Alarm]:
     """Yield one alert for the nodes that should send heartbeats but do not. Silent voters have their own alerts."""
-    absent_nodes = [node for node in nodes if node.status is not PeerStatus.ALIVE and not node.may_be_absent]
+    absent_nodes = [node for node in nodes if not is_node_reliable(node) and not node.may_be_absent]
     last_heartbeats = sorted((node.heard_at_ms, node.peer) for node in absent_nodes if node.peer not in silent_voters)
     if not last_heartbeats:
         return

@@ -10,6 +10,7 @@ from ringrift_cluster.monitoring.alerts import (
     failing_selfplay,
     gpus,
     learning,
+    lease_waits,
     node_problems,
     orphans,
     training_states,
@@ -20,10 +21,11 @@ from statemachine.state import State
 
 
 def find_state_alerts(state: State) -> tuple[Alarm, ...]:
-    """Return the active alerts, except those about delayed work. Runs in O(work types + configs)."""
+    """Return the active alerts, except those about delayed work. Runs in O(work types + configs + nodes)."""
     alerts = list(failed_work.find_failed_work_alerts(state))
     alerts += champions.find_unavailable_champion_alerts(state)
     alerts += training_states.find_unavailable_training_state_alerts(state)
+    alerts += lease_waits.find_lease_wait_alerts(state)
     alerts += copies.find_replication_alerts(state)
     alerts += node_problems.find_unready_node_alerts(state)
     alerts += node_problems.find_node_problem_alerts(state)

@@ -7,8 +7,9 @@ from operator import attrgetter
 
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
 from statemachine.jobs import start_failures
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
-from statemachine.schema.peers import PeerStatus, StartFailures
+from statemachine.schema.peers import StartFailures
 from statemachine.state import State
 
 #: Number of consecutive start failures that raises the alert. Fewer can result from one slow download or build.
@@ -25,7 +26,7 @@ def find_failed_start_alerts(state: State) -> Iterator[Alarm]:
         node = state.peers[name]
         records = start_failures.list_active_start_failures(node, state.now_ms)
         worst = max(records, key=attrgetter("count", "work_type"), default=None)
-        if worst is not None and worst.count >= MIN_FAILURES and node.status is PeerStatus.ALIVE and not node.draining:
+        if worst is not None and worst.count >= MIN_FAILURES and is_node_reliable(node) and not node.draining:
             worst_by_node[name] = worst
     if not worst_by_node:
         return

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
-from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
 GPU_FAULTS = AlertKind("gpu_faults", "Live nodes report GPUs that are out of service and have not been drained.")
@@ -17,7 +17,7 @@ def find_gpu_fault_alerts(state: State) -> Iterator[Alarm]:
     faulty_gpus = []
     for name in sorted(state.index.with_faulty_gpus):
         peer = state.peers[name]
-        if peer.status is PeerStatus.ALIVE and not peer.draining:
+        if is_node_reliable(peer) and not peer.draining:
             drained_uuids = {drain.gpu for drain in peer.gpu_drains}
             faulty_gpus += [(name, gpu) for gpu in peer.facts.gpus if gpu.fault and gpu.uuid not in drained_uuids]
     if faulty_gpus:
@@ -38,7 +38,7 @@ def find_idle_gpu_alerts(state: State) -> Iterator[Alarm]:
     idle: dict[tuple[str, str], str] = {}
     for name in state.index.live_jobs:
         peer = state.peers.get(name)
-        if peer is not None and peer.idle_gpus and peer.status is PeerStatus.ALIVE:
+        if peer is not None and peer.idle_gpus and is_node_reliable(peer):
             for job in state.index.live_jobs_of(name):
                 for uuid in set(state.jobs[job].gpus).intersection(peer.idle_gpus):
                     idle.setdefault((name, uuid), job)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_nodes
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.reasons import get_not_ready_code
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import NodeProblemCode, NotReadyCode
 from statemachine.work.availability import REACHABLE
@@ -47,7 +48,7 @@ def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
 def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
     """A transfer problem often ends when another node recovers, and a silent node cannot withdraw its report."""
     if code in TRANSFER_PROBLEMS:
-        return peer.status is PeerStatus.ALIVE
+        return is_node_reliable(peer)
     return peer.status in REACHABLE
 
 

@@ -21,7 +21,7 @@ from statemachine.work.gang_members import list_gang_members
 from statemachine.work.project_versions import describe_build_job_waits_for
 
 #: The reasons for which a queued item waits only a moment.
-_BRIEF_WAITS = frozenset({"backoff", "turn", "verdict"})
+_BRIEF_WAITS = frozenset({"backoff", "turn", "verdict", "job_returned"})
 
 
 def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[int, StageObstacle] | None:

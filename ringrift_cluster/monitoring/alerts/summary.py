@@ -14,9 +14,10 @@ from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_node_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
+from statemachine.nodes.reliability import is_node_reliable
+from statemachine.queries import count_reliable_nodes
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
-from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
 log = logging.getLogger("ringrift.alerts")
@@ -52,11 +53,11 @@ def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: M
         yield availability.build_no_leader_alert(status.node_id)
     silent_voters = [name for name in status.voters if _is_voter_silent(state, status, name)]
     yield from availability.find_voter_alerts(status.voters, silent_voters)
-    if state.index.peers_by_status[PeerStatus.ALIVE] + len(state.index.departed) < len(state.peers):
+    if count_reliable_nodes(state) + len(state.index.departed) < len(state.peers):
         yield from availability.find_unreachable_node_alerts(state.peers.values(), silent_voters, state.now_ms)
     # A silent node cannot withdraw its report, and its controllers have moved to another leader.
     nodes = [state.peers[name] for name in state.index.with_problems if name not in silent_voters]
-    reported_tasks = {node.peer: node.failing_tasks or {} for node in nodes if node.status is PeerStatus.ALIVE}
+    reported_tasks = {node.peer: node.failing_tasks or {} for node in nodes if is_node_reliable(node)}
     yield from find_failing_task_alerts({**reported_tasks, status.node_id: own_failing_tasks})
     if state.cluster.paused:
         yield availability.build_pause_alert(state.cluster.pause_reason)
@@ -65,11 +66,13 @@ def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: M
 def _is_voter_silent(state: State, status: ReplicaStatus, voter: str) -> bool:
     if voter in (status.node_id, status.leader_id):
         return False
+    if status.leader_id is not None and voter in state.index.disconnected:
+        return True
     if status.role == "leader" or (status.votes and status.leader_id is None):
         return voter not in status.voters_heard
-    # Only the leader is in contact with all voters, so the other nodes use the heartbeats.
+    # Only the leader is in contact with all voters, so the other nodes use the cluster state.
     node = state.peers.get(voter)
-    return voter not in status.voters_heard if node is None else node.status is not PeerStatus.ALIVE
+    return voter not in status.voters_heard if node is None else not is_node_reliable(node)
 
 
 class AlertSummary(NamedTuple):

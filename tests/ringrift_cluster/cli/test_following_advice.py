@@ -20,6 +20,7 @@ from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_d
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import OrphanedCopy
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
@@ -405,8 +406,31 @@ def test_a_stuck_job_can_be_inspected(new_config: Operator) -> None:
     assert job.peer in new_config.follow(obstacle.remedy)
 
 
-@follows(_describe_open_item=1)
+@follows(advise_on_enabling_replacement=1)
+def test_training_that_waits_for_a_lease(operator: Operator, cli: Any) -> None:
+    fleet = operator.fleet
+    fleet.policies = [*fleet.policies, partial(run_enabled_controller, "replacement")]
+    operator.run(f"configs set {KEY} replace_jobs=false")
+    job = run_until_job(fleet, f"training-{operator.key}-")
+    fleet.names.remove(job.peer)
+    fleet.apply(ReportJob(job.job, job.fence, "running"))
+    fleet.apply(*(AddHolder(digest, fleet.names[0]) for digest in fleet.state.artifacts))
+    while fleet.state.peers[job.peer].status is PeerStatus.ALIVE:
+        fleet.send_heartbeats(5_000)
+    fleet.run_policies()
+    explanation = operator.run(f"why {job.work}")
+    (command,) = list_commands(explanation)
+    assert command in list_commands(operator.run("status"))
+    assert "lease_wait" in {alert["kind"] for alert in json.loads(operator.run("status --json"))["alarms"]}
+    operator.follow(explanation)
+    operator.train_next_model()
+    assert operator.run(f"jobs show {job.job}").split()[1] == "replaced"
+    cli("jobs", "cancel", job.job, code=EXIT_REFUSED)
+
+
+@follows(_describe_open_item=1, describe_wait_for_unreachable_node=1)
 def test_a_job_on_a_dead_node(operator: Operator) -> None:
+    operator.disable_controller("replacement")
     fleet = operator.fleet
     job = run_until_job(fleet, f"training-{operator.key}-")
     fleet.names.remove(job.peer)
@@ -626,6 +650,7 @@ ADVICE_MARKERS = (
     "TrainingWaitReason(",
     " Bottleneck(",
     "def find_stall",
+    "def advise_on_enabling_replacement",
     "def describe_withheld_promotion",
     "def suggest_game_files_to_remove",
     "def advise_on_unavailable_input",

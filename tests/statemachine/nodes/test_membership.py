@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.jobs import StopJob
-from statemachine.commands.peers import DrainPeer, RecordHeartbeats, RemovePeer, VouchForPeer
+from statemachine.commands.peers import DrainPeer, RecordHeartbeats, RemovePeer, ReportPeerConnection, VouchForPeer
 from statemachine.errors import Code
 from statemachine.feature_levels import CLONE_REJECTION, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual, Desired
@@ -286,3 +286,13 @@ def test_a_restart_joins_at_once_and_a_reboot_once_the_old_process_is_suspect():
 def test_a_rebooted_ssh_host_joins_at_once():
     before, after = (replace(join_node("h", incarnation=n, boot=f"boot{n}"), role="ssh") for n in (1, 2))
     assert given(before, after).state.peers["h"].boot_id == "boot2"
+
+
+def test_a_join_ends_a_disconnection_and_outdates_its_report() -> None:
+    report = ReportPeerConnection("a", 1, disconnected=True)
+    cluster = given(join_node("a"), report)
+    cluster.advance_time(20_000, beating=["a"])
+    assert cluster.state.peers["a"].disconnected
+    cluster.apply_steps(join_node("a", incarnation=2))
+    cluster.assert_refused(report, Code.STALE_INCARNATION, "'a'")
+    assert not cluster.state.peers["a"].disconnected

@@ -230,6 +230,8 @@ class ProjectRegistration:
         # A user may have changed a config while the trials ran.
         latest_configs = {row.name: row for row in self._client.settings().settings if row.name.startswith("config/")}
         current_settings = self._current_settings | latest_configs
+        for key, config in self.configs.items():
+            self.configs[key] = setting_changes.choose_job_replacement(current_settings, key, config, self._level)
         new_settings = _build_project_settings(
             self.project, self._given_python, self.configs, current_settings, self._level
         )

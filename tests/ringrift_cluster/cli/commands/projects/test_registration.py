@@ -111,3 +111,18 @@ def test_only_a_deleted_config_may_refuse_the_first_model(cli, url, project, tmp
         assert upload_model("first").keys() == {"first"}
         with pytest.raises(Conflict):
             upload_model("second")
+
+
+@pytest.mark.parametrize("value", [None, False, True])
+def test_only_a_new_config_starts_to_replace_jobs(cli, voter, project, value):
+    state = voter.machine.state
+    adopt(cli, project)
+    assert state.config("g").replace_jobs is True
+    earlier_config = replace(state.config("g"), replace_jobs=None)
+    voter.commit_commands(replace(change_setting("config/g", earlier_config), by="adopt"))
+    if value is not None:
+        cli("configs", "set", "g", f"replace_jobs={json.dumps(value)}")
+    for command in (["add"], ["update"], ["add", "--reset"]):
+        result = json.loads(cli("projects", *command, project, "--no-try", "--json"))
+        assert state.config("g").replace_jobs is value
+        assert not mentions(result.get("warnings", []), "replace_jobs")

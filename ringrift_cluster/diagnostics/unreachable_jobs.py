@@ -1,0 +1,66 @@
+"""Describes what happens to the jobs of unreachable nodes: a replacement, or a wait for the lease."""
+
+from __future__ import annotations
+
+from ringrift_cluster.controllers.config_advice import describe_config_change
+from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
+from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.indexes.deadlines import lease_end_ms
+from statemachine.nodes.reliability import describe_node_status
+from statemachine.schema.jobs import Job
+from statemachine.schema.peers import PeerStatus
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.work.availability import describe_node_retirement
+from statemachine.work.gang_members import list_gang_members
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
+
+
+def is_replacement_expected(state: State, item: Work) -> bool:
+    """Return whether the item's job is replaced when its node is suspect."""
+    if not state.cluster.supports(JOB_REPLACEMENT) or state.is_paused or find_disabled_controller(state, "replacement"):
+        return False
+    return is_replaceable_item(item) and is_replacement_enabled(state, item)
+
+
+def advise_on_enabling_replacement(state: State, item: Work) -> str:
+    """Return the instruction that enables `replace_jobs`, or "" if that setting would not release the item."""
+    if not state.cluster.supports(JOB_REPLACEMENT) or state.config(item.spec.config) is None:
+        return ""
+    if not is_replaceable_item(item) or is_replacement_enabled(state, item):
+        return ""
+    instruction = describe_config_change(state, item.spec.config, "replace_jobs", "true")
+    return f"if two such jobs can safely run at once, {instruction}"
+
+
+def describe_wait_for_unreachable_node(state: State, first_job: Job) -> str:
+    """Return a message suffix that says when an item leaves an unreachable node, or "" if there is no such node."""
+    jobs = [job for job in list_gang_members(state.jobs, first_job) if is_job_on_unreachable_node(state, job)]
+    if not jobs:
+        return ""
+    job = max(jobs, key=lambda job: lease_end_ms(job, state.peers))
+    node, item = state.peers[job.peer], state.work[job.work]
+    text = f"; {node.peer} is {describe_node_status(node)}, and unless it returns, "
+    if is_replacement_expected(state, item):
+        if job.gang:
+            return f"{text}the gang is replaced when its other members have stopped"
+        wait_s = _count_seconds_until(state, node.heard_at_ms + state.timing.suspect_after_ms)
+        return f"{text}the job is replaced within {wait_s + 1} s"
+    text += f"the item is requeued within {_count_seconds_until(state, lease_end_ms(job, state.peers))} s"
+    if advice := advise_on_enabling_replacement(state, item):
+        text += f"; {advice}"
+    if node.status is PeerStatus.DEAD:
+        text += f"; {describe_node_retirement(state, node.peer)} to release the item"
+    return text
+
+
+def describe_replaced_job(state: State, item: Work) -> str:
+    """Return a message suffix that names the latest job to which an item may return, or "" if there is none."""
+    jobs = list_reinstatable_jobs(state, item)
+    return f"; {jobs[-1].job} was replaced, because {jobs[-1].peer} stopped responding" if jobs else ""
+
+
+def _count_seconds_until(state: State, at_ms: int) -> int:
+    return max(at_ms - state.now_ms + 999, 0) // 1000

@@ -1,0 +1,95 @@
+"""The views show a replaced job as replaced, and follow the job with which its item continues."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.api.routes.admin import find_stale_jobs
+from ringrift_cluster.api.routes.work import get_work_item
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.unreachable_jobs import is_replacement_expected
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
+from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_wait_alerts
+from ringrift_cluster.protocol.base import View
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob
+from statemachine.commands.origins import Purpose
+from statemachine.commands.peers import DrainPeer
+from statemachine.commands.work import AddWork
+from statemachine.feature_levels import JOB_REPLACEMENT
+from tests.support.messages import mentions
+from tests.support.replacements import START_ON_A, TRAINING, add_pipeline_origin, create_cluster, silence_nodes
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    change_setting,
+    define_game_config,
+    send_heartbeats,
+    start_job,
+)
+
+
+@pytest.fixture
+def cluster() -> StateMachineCluster:
+    """A cluster in which the job `w.1` on node `a` has just been replaced."""
+    cluster = create_cluster(define_game_config(), TRAINING, *START_ON_A)
+    silence_nodes(cluster, "a")
+    cluster.apply_steps(ReplaceJob("w.1", 1))
+    return cluster
+
+
+def test_a_replaced_job_holds_no_item(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(assign_work("w", "b"), start_job("w"))
+    state = cluster.state
+    assert mentions(SchedulingExplainer(state).explain_item(state.work["w"]).sentence, "w.1", "w.2")
+    assert [item.job for item in PipelineInspector(state).iter_live_items(CONFIG, "training")] == ["w.2"]
+    assert not find_stale_jobs(state, 0)
+    assert not list(find_lease_wait_alerts(state))
+
+
+def test_a_replaced_job_does_not_hide_a_stalled_queue(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(DrainPeer("b", True), DrainPeer("c", True))
+    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is not None
+
+
+def test_an_item_whose_job_has_returned_is_not_blocked(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(send_heartbeats("a"))
+    explainer, item = SchedulingExplainer(cluster.state), cluster.state.work["w"]
+    assert [reason.code for reason in explainer.explain_item(item).reasons] == ["job_returned"]
+    assert not explainer.is_item_blocked(item)
+
+
+def test_a_reinstated_job_is_the_first_job_of_its_item(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(assign_work("w", "b"), start_job("w"), send_heartbeats("a"), ReinstateJob("w.1", 1))
+    assert [job.job for job in get_work_item(cluster.state, "w", View()).jobs] == ["w.1", "w.2"]
+
+
+@pytest.mark.parametrize(
+    ("item", "setting", "level", "alert_count"),
+    [
+        (TRAINING, None, JOB_REPLACEMENT, 1),
+        (TRAINING, None, JOB_REPLACEMENT - 1, 1),
+        (TRAINING, True, JOB_REPLACEMENT, 0),
+        (add_work("w", "training"), None, JOB_REPLACEMENT, 0),
+        (add_pipeline_origin(add_work("w"), Purpose.SELFPLAY), None, JOB_REPLACEMENT, 0),
+    ],
+)
+def test_only_a_pipeline_that_waits_for_a_lease_has_the_alert(
+    item: AddWork, setting: bool | None, level: int, alert_count: int
+) -> None:
+    cluster = create_cluster(define_game_config(), item, *START_ON_A, level=level)
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.config(CONFIG), replace_jobs=setting)))
+    assert not list(find_lease_wait_alerts(cluster.state))
+    silence_nodes(cluster, "a")
+    names_setting = ["replace_jobs" in alert.sentence for alert in find_lease_wait_alerts(cluster.state)]
+    assert names_setting == [level >= JOB_REPLACEMENT] * alert_count
+
+
+def test_the_builtin_learner_is_also_replaced_for_a_python_game() -> None:
+    template = next(iter(build_game_module_templates("game").values()))
+    state = create_cluster(TRAINING, change_setting(f"template/{TEMPLATE}", template)).state
+    assert is_replacement_expected(state, state.work["w"])
