@@ -25,6 +25,7 @@ from executors.process import job_cache
 from executors.storage.addresses import is_address_usable
 from executors.storage.fetch import ArtifactDownloader, ObjectStore
 from executors.storage.limits import RateLimiter
+from executors.storage.node_watch import NodeWatch
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from statemachine.replica import Replica
@@ -135,6 +136,7 @@ def open_node_resources(
         limiter,
         object_store=object_store,
         timeouts=options.fetch_timeouts,
+        node_watch=NodeWatch(replica.live_state),
         is_address_usable=lambda address: is_address_usable(replica.live_state(), address),
     )
     if blobs.pool is None:

@@ -123,6 +123,8 @@ def _assign_files_to_holders(
 
 
 def accepts_batches(transfers: ArtifactDownloader, name: str) -> bool:
+    if transfers.node_watch.is_unreliable(name):
+        return False
     has_failed = transfers.no_batches_until_s.get(name, 0.0) > transfers.clock_s()
     return not has_failed and not transfers.backoff.remaining_backoff_s(name)
 
@@ -189,7 +191,8 @@ async def _fetch_batch(transfers: ArtifactDownloader, holder: Holder, sizes: Map
         wanted = await blobs.run_in_thread(lambda: [digest for digest in unclaimed if blobs.path(digest) is None])
         if not wanted:
             return []
-        contents = await _request_batch(transfers, holder, {digest: sizes[digest] for digest in wanted})
+        async with transfers.node_watch.abort_if_lost(name):
+            contents = await _request_batch(transfers, holder, {digest: sizes[digest] for digest in wanted})
         stored = await blobs.run_in_thread(store_intact_files, blobs, contents)
         for digest in contents.keys() - stored:
             transfers.record_corrupt_copy(digest, name)
@@ -216,6 +219,7 @@ async def _request_batch(transfers: ArtifactDownloader, holder: Holder, sizes: M
         transfers.working_addresses.add(address)
         async for chunk in response.aiter_raw():
             body += chunk
+            transfers.node_watch.record_chunk(name)
             transfers.fetched_bytes += len(chunk)
             if len(body) > _MAX_RESPONSE_BYTES:
                 raise BlobError(f"POST {url} returned more than {_MAX_RESPONSE_BYTES} bytes")

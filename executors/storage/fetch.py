@@ -1,6 +1,7 @@
 """Downloads and verifies artifacts from their holders, which are the nodes that store a copy.
 
 order      each node tries the holders in a different order, which spreads the load when many nodes need one file
+lost       unreliable holders are tried last, and are left as soon as they are silent
 busy       a holder at its upload limit returns a retry delay, which does not count as a failure
 resume     bytes received before a holder failed are kept, and the next holder sends the rest
 verify     bytes are hashed as they are written, and a file gets its final name only if its digest matches
@@ -37,6 +38,7 @@ from executors.storage.download import (
 from executors.storage.errors import BlobError, FileTooLarge, WrongDigest
 from executors.storage.limits import PeerBackoff, RateLimiter, is_large_file
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
+from executors.storage.node_watch import NodeWatch
 from executors.storage.reservations import Reservation
 from executors.storage.store import BlobStore
 from executors.storage.upload_failures import RoomRefusals, UploadFailures
@@ -168,6 +170,7 @@ class ArtifactDownloader:
     upload_failures: UploadFailures = field(default_factory=UploadFailures, kw_only=True)
     room_refusals: RoomRefusals = field(default_factory=RoomRefusals, kw_only=True)
     active_uploads: ActiveUploads = field(default_factory=ActiveUploads, kw_only=True)
+    node_watch: NodeWatch = field(default_factory=NodeWatch, kw_only=True)
     object_store: ObjectStore | None = None
     timeouts: FetchTimeouts = FetchTimeouts()
     rng: random.Random = field(default_factory=random.Random)
@@ -315,7 +318,7 @@ class ArtifactDownloader:
         retry_delays_s: list[float] = []
         unreachable: list[str] = []
         busy_holders: list[Holder] = []
-        for name, address in holders:
+        for name, address in sorted(holders, key=lambda holder: self.node_watch.is_unreliable(holder[0])):
             if self.is_copy_excluded(digest, name):
                 errors.append(f"{name} was skipped because it recently sent a corrupt copy")
                 continue
@@ -383,7 +386,8 @@ class ArtifactDownloader:
     async def _download_from_source(self, digest: str, name: str, source: Source) -> Path:
         download = self.active_downloads[digest]
         try:
-            await download.fetch(digest, partial(self._open_source_and_record_positions, digest, name, source))
+            async with self.node_watch.abort_if_lost(name):
+                await download.fetch(digest, partial(self._open_source_and_record_positions, digest, name, source))
         except (FileTooLarge, WrongDigest):
             self.record_corrupt_copy(digest, name)
             raise
@@ -401,6 +405,7 @@ class ArtifactDownloader:
         async def iter_chunks(done_bytes: int, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
             async for chunk in chunks:
                 done_bytes += len(chunk)
+                self.node_watch.record_chunk(name)
                 waiting_jobs.record_activity()
                 waiting_jobs.record_position(TransferPosition(digest, name, done_bytes=done_bytes))
                 yield chunk

@@ -94,11 +94,12 @@ class Uploader:
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         try:
             with self._transfers.active_uploads.track_upload(copy.digest, copy.target) as upload:
-                progress = await self._read_progress(url, {TARGET_HEADER: copy.target})
-                if leave_to_target and progress.will_fetch:
-                    return UploadOutcome.LEFT_TO_TARGET
-                query = "?staged=true" if staged else ""
-                outcome = await self._send_chunks(path, url, copy, upload, query, wait_for_fetch, progress)
+                async with self._transfers.node_watch.abort_if_lost(copy.target):
+                    progress = await self._read_progress(url, {TARGET_HEADER: copy.target})
+                    if leave_to_target and progress.will_fetch:
+                        return UploadOutcome.LEFT_TO_TARGET
+                    query = "?staged=true" if staged else ""
+                    outcome = await self._send_chunks(path, url, copy, upload, query, wait_for_fetch, progress)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             message = f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}"
             self._record_failure(copy.target, message)
@@ -218,6 +219,7 @@ class Uploader:
             await limiter.wait_for_bandwidth(len(data))
             start += len(data)
             upload.done_bytes = start
+            self._transfers.node_watch.record_chunk(upload.target)
             yield data
 
 

@@ -286,7 +286,7 @@ class SchedulingExplainer:
             return Obstacle("unclaimed", "; ".join(messages))
         if obstacle is not None:
             return obstacle
-        if obstacle := find_unavailable_input_obstacle(item, partial(availability.is_artifact_unavailable, state)):
+        if obstacle := find_unavailable_input_obstacle(item, partial(availability.lacks_reliable_copy, state)):
             return replace(obstacle, detail=obstacle.detail + advise_on_unavailable_input(state, item))
         return self._find_exclusive_item_conflict(item)
 

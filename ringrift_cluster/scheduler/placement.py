@@ -183,7 +183,7 @@ class SchedulingPass:
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
-        self.is_artifact_unavailable = cache(partial(availability.is_artifact_unavailable, state))
+        self.lacks_reliable_copy = cache(partial(availability.lacks_reliable_copy, state))
         self._place_urgent_commands()
         for training, allocation in reserve_resources_for_training(state, nodes.for_reservations, self.balance):
             # If jobs must finish first, the resources that they free are not assigned to other items.
@@ -402,7 +402,7 @@ class _QueueScan:
             demand = self._demands.get((spec.template, spec.needs))
             if demand in plan.unmet:
                 continue
-            if plan.is_runnable(item) and not find_unavailable_input_obstacle(item, plan.is_artifact_unavailable):
+            if plan.is_runnable(item) and not find_unavailable_input_obstacle(item, plan.lacks_reliable_copy):
                 yield item
 
 

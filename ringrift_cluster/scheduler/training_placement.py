@@ -81,7 +81,7 @@ def reserve_resources_for_training(
     reservations = _reserve_resources_for_interrupted_items(state, offers, balance)
     reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, [item for item, _ in reservations])
     served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
-    is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
+    is_unavailable = cache(partial(availability.lacks_reliable_copy, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, config, group in state.index.groups():
         if work_type not in WHOLE_GPU_TYPES or (work_type, config) in served_queues:
@@ -115,11 +115,11 @@ def reserve_resources_for_training(
     return reservations
 
 
-def _is_ready_to_run(state: State, item: Work, is_artifact_unavailable: Callable[[str], bool]) -> bool:
+def _is_ready_to_run(state: State, item: Work, lacks_reliable_copy: Callable[[str], bool]) -> bool:
     """Return whether a work item waits for nothing but a node."""
     if find_item_obstacle(state, item, state.now_ms):
         return False
-    return not find_unavailable_input_obstacle(item, is_artifact_unavailable)
+    return not find_unavailable_input_obstacle(item, lacks_reliable_copy)
 
 
 def find_best_reservation(
@@ -159,7 +159,7 @@ def _reserve_resources_for_interrupted_items(
 ) -> list[tuple[Work, Allocation]]:
     """Reserve free resources, or else those of self-play. Shares do not apply, since each item has had its turn."""
     reservations = []
-    is_unavailable = partial(availability.is_artifact_unavailable, state)
+    is_unavailable = partial(availability.lacks_reliable_copy, state)
     stops_at_once = state.timing.yield_after_ms > 0
     for item in list_interrupted_items(state):
         spec = item.spec
@@ -185,7 +185,7 @@ def _reserve_nodes_for_starving_gangs(
     served_specs = (item.spec for item in served_items)
     exclusive_queues = {(spec.work_type, spec.config) for spec in served_specs if spec.work_type in EXCLUSIVE_TYPES}
     unmet: set[ReservationRequirements] = set()
-    is_unavailable = partial(availability.is_artifact_unavailable, state)
+    is_unavailable = partial(availability.lacks_reliable_copy, state)
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
         spec = item.spec
         needs = state.resource_needs(spec)

@@ -9,6 +9,7 @@ from zlib import crc32
 from msgspec import Struct
 
 from statemachine.artifacts.durability import Durability, is_permanent_node
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -65,7 +66,7 @@ def _list_heirs(state: State, durability: Durability, node: str) -> list[Peer]:
 def list_permanent_nodes_to_upload_to(state: State, digest: str) -> list[Peer]:
     """Return the nodes to which a node uploads a file that must outlast it, best first.
 
-    Storage nodes come before voters, and drained nodes come last.
+    Storage nodes come before voters, and drained or disconnected nodes come last.
     """
     label = state.artifact_rules.storage_label
     durability = Durability(state)
@@ -74,6 +75,7 @@ def list_permanent_nodes_to_upload_to(state: State, digest: str) -> list[Peer]:
     return sorted(
         (peer for peer in nodes if peer.address),
         key=lambda peer: (
+            not is_node_reliable(peer),
             peer.draining,
             bool(peer.facts.not_ready),
             label not in peer.facts.labels,

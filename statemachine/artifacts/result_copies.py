@@ -11,9 +11,9 @@ from statemachine.artifacts.registry import add_holder
 from statemachine.artifacts.replication import compute_free_storage_bytes
 from statemachine.commands.artifacts import AddHolder
 from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job, OutputUpload
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.txn import Txn
@@ -56,7 +56,7 @@ def select_irreplaceable_outputs(state: State, work: Work, job: Job, outputs: Se
 def list_upload_targets(state: State, job: Job, output: Output) -> list[UploadTarget]:
     """Return the targets for an irreplaceable output, best first: storage nodes, voters, buckets, other machines.
 
-    Nodes that are suspect, drained or full come last. Every node can reach the voters, but a follower may be behind
+    Nodes that are unreliable, drained or full come last. Every node can reach the voters, but a follower may be behind
     NAT, so a follower fetches the outputs of a voter.
     """
     source = get_store_node(state, job)
@@ -72,7 +72,7 @@ def list_upload_targets(state: State, job: Job, output: Output) -> list[UploadTa
         if peer is None:
             return False, False, False, True
         may_refuse = bool(peer.facts.not_ready) or compute_free_storage_bytes(state, peer) < output.size_bytes
-        return peer.status is not PeerStatus.ALIVE, peer.draining, may_refuse, peer.peer not in storage
+        return not is_node_reliable(peer), peer.draining, may_refuse, peer.peer not in storage
 
     targets = [UploadTarget(store) for store in buckets]
     for name, peer in nodes.items():

@@ -12,10 +12,13 @@ from executors.machine.host import HostClock
 from statemachine.cluster.control import MAX_STEP_MS
 from statemachine.commands import Command, decode_command, encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.peers import RecordHeartbeats
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob
+from statemachine.commands.origins import Purpose
+from statemachine.commands.peers import RecordHeartbeats, ReportPeerConnection
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Done, Refused, Result
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.replica import CommittedProposal, NoLeader, OutcomeUnknown, ReadResult
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -108,6 +111,18 @@ class MemoryCluster(MemoryReplica):
         """Grant an item to a peer, as the leader's placement would."""
         self.apply_commands(PlaceWork(work, peer, self.state.peers[peer].incarnation, gpus))
         return self.state.jobs[self.state.work[work].job]
+
+    def add_pipeline_work(self, item: AddWork) -> None:
+        self.apply_commands(add_item_origin(self.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)))
+
+    def replace_job(self, job: Job) -> None:
+        """Mark the node of a pipeline job as disconnected, and replace the job. The node's agent keeps running."""
+        disconnection = ReportPeerConnection(job.peer, self.state.peers[job.peer].incarnation, True)
+        self.apply_commands(disconnection, ReplaceJob(job.job, job.fence))
+
+    def reinstate_job(self, job: Job) -> None:
+        connection = ReportPeerConnection(job.peer, self.state.peers[job.peer].incarnation, False)
+        self.apply_commands(connection, ReinstateJob(job.job, job.fence))
 
     def work(self, work: str) -> Work:
         return self.state.work[work]

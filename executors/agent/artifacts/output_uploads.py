@@ -23,14 +23,15 @@ from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
 from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.nodes.reliability import is_node_reliable
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.jobs import OutputUpload
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import Output
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +124,7 @@ class OutputUploader:
         target = upload.copies.get(output.digest) if upload else None
         if target is None or target.startswith(STORE) or self._is_cancelled(state):
             return False
-        return target not in state.peers or state.peers[target].status is not PeerStatus.ALIVE
+        return target not in state.peers or not is_node_reliable(state.peers[target])
 
     def _needs_copy(self, output: Output, state: State) -> bool:
         """Return whether to upload a file. Only a reported copy is sure to remain until the cluster lists the file."""
@@ -131,7 +132,9 @@ class OutputUploader:
         return not self._is_cancelled(state) and not (upload and output.digest in upload.copies)
 
     def _is_cancelled(self, state: State) -> bool:
-        work = state.work.get(self._job.work)
+        work, job = state.work.get(self._job.work), state.jobs.get(self._job.job)
+        if work is not None and job is not None and job.replaced:
+            return job not in list_reinstatable_jobs(state, work)
         return work is not None and work.job == self._job.job and work.status not in LIVE_WORK
 
     def _get_reported_upload(self, state: State) -> OutputUpload | None:

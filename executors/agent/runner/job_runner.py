@@ -28,6 +28,7 @@ from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.agent.runner.steps.caches import discard_cache_after_repeated_failures
 from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints_in_background
 from executors.agent.runner.steps.checkpoints import (
+    has_item_completed,
     report_resumption,
     restore_checkpoint,
     save_checkpoint,
@@ -444,7 +445,7 @@ class JobRunner:
         with suppress_state_db_errors(*self.key):
             resources.state_db.mark_job_reported(*self.key)
         await resources.driver.delete_job_files(
-            self.folder, checkpoint=self.job.work if published or self.job.rank else ""
+            self.folder, checkpoint=self.job.work if published or self.job.rank or has_item_completed(self) else ""
         )
         self.phase = LocalJobPhase.REPORTED
         self.events.reconcile_requested.set()

@@ -18,7 +18,7 @@ from executors.storage.fetch import ObjectStore
 from executors.storage.upload import UploadFailed
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
-from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload
+from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload, StopJob
 from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -42,11 +42,18 @@ class EndedJob:
     """A job whose outputs are in its node's store. Their upload starts immediately."""
 
     def __init__(
-        self, node: StorageNode, kinds: tuple[str, ...] = ("model", TRAINING_STATE, "games"), work: str = "w"
+        self,
+        node: StorageNode,
+        kinds: tuple[str, ...] = ("model", TRAINING_STATE, "games"),
+        work: str = "w",
+        *,
+        is_pipeline: bool = False,
     ) -> None:
         self.cluster = cluster = node.site.cluster
         self.clock = ManualClock()
-        cluster.apply_commands(define_template(), AddWork(work, "task", CONFIG, template=TEMPLATE))
+        cluster.apply_commands(define_template())
+        add_item = cluster.add_pipeline_work if is_pipeline else cluster.apply_commands
+        add_item(AddWork(work, "task", CONFIG, template=TEMPLATE))
         self.job = cluster.place_work(work, node.name)
         self.outputs = tuple(Output(kind, node.blobs.add(kind.encode()), len(kind), kind) for kind in kinds)
         assignment = queries.Assignment(self.job, cluster.work(work), None, (), 0)
@@ -245,3 +252,14 @@ async def test_a_copy_is_made_again_if_its_node_is_lost_during_a_later_upload(
     network.intercept = lose_voter_during_second_upload
     job = EndedJob(site.node("trainer"))
     assert await job.complete() == [("survivor",), ("survivor",), ()]
+
+
+@pytest.mark.parametrize("has_lost", [False, True])
+async def test_a_replaced_job_uploads_only_while_its_result_can_count(site: StorageSite, has_lost: bool) -> None:
+    voter = site.node("voter", role="voter")
+    ended = EndedJob(site.node("trainer"), ("model",), is_pipeline=True)
+    site.cluster.replace_job(ended.job)
+    if has_lost:
+        site.cluster.apply_commands(StopJob(ended.job.job, ended.job.fence, "its replacement is further along"))
+    await ended.uploading
+    assert bool(voter.blobs.digests()) != has_lost

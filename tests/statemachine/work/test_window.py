@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from statemachine import queries
-from statemachine.commands.artifacts import AddGames, DropHolder, ForgetArtifact
+from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.work import AddWork3, CancelWork
 from statemachine.errors import Code
+from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.eligibility import find_unavailable_input_obstacle
@@ -93,3 +96,16 @@ def test_a_model_of_a_window_records_it_keeps_it_and_is_reproduced_from_it() -> 
 def test_the_names_of_more_than_ten_thousand_files_sort_in_their_order() -> None:
     names = [file.name for file in build_numbered_game_file_inputs({}, [str(n) for n in range(10_001)])]
     assert names == sorted(set(names))
+
+
+@pytest.mark.parametrize("level", [JOB_REPLACEMENT - 1, JOB_REPLACEMENT])
+def test_a_window_skips_the_games_that_only_a_suspect_node_can_serve(level: int) -> None:
+    nodes = join_node("a", labels=("store:a",)), join_node("b", labels=("store:b",))
+    cluster = given(*nodes, define_template(), level=level)
+    holders = ("a", "store:a", "b", "store:b")
+    for holder in holders:
+        cluster.apply_steps(AddGames(digest_of(holder), 9, CONFIG, "b", 1), AddHolder(digest_of(holder), holder))
+    cluster.advance_time(cluster.state.timing.suspect_after_ms, beating=("a",))
+    cluster.apply_steps(training(4))
+    expected_holders = holders[:2] if level >= JOB_REPLACEMENT else holders
+    assert cluster.state.work["t"].window == tuple(map(digest_of, expected_holders))

@@ -21,6 +21,7 @@ from statemachine.artifacts import checkpoint_needs
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.feature_levels import CHECKPOINT_REPLICATION, EXACT_CHECKPOINTS
 from statemachine.replica import ReplicaError
+from statemachine.state import State
 from statemachine.work import checkpoints
 
 log = logging.getLogger(__name__)
@@ -117,13 +118,29 @@ class CheckpointReplicator:
             digest, size_bytes = await resources.run_in_disk_pool(resources.store.blobs.add_local_file, packed)
         finally:
             await resources.run_in_disk_pool(packed.unlink, missing_ok=True)
-        if not await register_checkpoint(runner, digest, size_bytes, final=False):
+        if not await self._register_snapshot(digest, size_bytes):
             return
         self._fingerprint, self._digest = snapshot.fingerprint, digest
         # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
         # copy.
         if await resources.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
             await resources.run_in_disk_pool(runner.checkpoint.record_saved_archive_digest, digest)
+
+    async def _register_snapshot(self, digest: str, size_bytes: int) -> bool:
+        """Register a snapshot. The cluster ignores that of a replaced job, so repeat it after the reinstatement."""
+        runner, resources = self._runner, self._resources
+        with resources.store.blobs.pin_files([digest]):
+            if await register_checkpoint(runner, digest, size_bytes, final=False):
+                return True
+            while True:
+                is_replaced, index = await resources.replica.read_with_index(self._is_job_replaced)
+                if not is_replaced:
+                    return await register_checkpoint(runner, digest, size_bytes, final=False)
+                await resources.replica.wait_for_index(index + 1, resources.options.upkeep_every_s)
+
+    def _is_job_replaced(self, state: State) -> bool:
+        job = state.jobs.get(self._runner.job.job)
+        return job is not None and bool(job.replaced)
 
     async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""

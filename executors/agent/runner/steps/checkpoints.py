@@ -15,14 +15,18 @@ from executors.jobs.checkpoint_archive import BadCheckpoint, find_truncated_chec
 from executors.jobs.checkpoint_contents import hash_archive_contents, hash_directory_contents
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
+from statemachine.artifacts.result_copies import get_store_node
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
 from statemachine.errors import Done
 from statemachine.feature_levels import CHECKPOINT_FALLBACK, CHECKPOINT_REPLICATION, EXACT_CHECKPOINTS
+from statemachine.jobs.replacements import may_run_twice
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
+from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.work import checkpoints
+from statemachine.work.availability import lacks_reliable_copy
 
 log = logging.getLogger(__name__)
 
@@ -102,9 +106,24 @@ def _locate_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInp
     return [queries.resolve_input(state, checkpoints.KIND, digest) for digest in digests]
 
 
+def is_checkpoint_stranded(state: State, digest: str) -> bool:
+    """Return whether a checkpoint of the pipeline exists only on the unreliable node that saved it.
+
+    A job does not wait for such a checkpoint. It does wait for an uploaded one, whose holder may be restarting.
+    """
+    artifact = state.artifacts.get(digest)
+    job = state.jobs.get(artifact.job) if artifact is not None else None
+    if artifact is None or job is None or not may_run_twice(state.work[job.work]):
+        return False
+    return {*artifact.holders} <= {job.peer, get_store_node(state, job)} and lacks_reliable_copy(state, digest)
+
+
 async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput) -> None:
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
     if not await runner.resources.run_in_disk_pool(runner.checkpoint.is_up_to_date_with_archive, saved.digest):
+        with contextlib.suppress(ReplicaError):
+            if await runner.resources.replica.read(partial(is_checkpoint_stranded, digest=saved.digest)):
+                raise FetchFailed("the node that saved it became unreachable before uploading it")
         runner.report_starting()
         packed = await runner.stop_requests.await_interruptible_step(fetch_input_file(runner, saved))
         await runner.resources.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
@@ -174,10 +193,18 @@ async def register_checkpoint(runner: JobContext, digest: str, size_bytes: int, 
         if resources.replica.feature_level >= CHECKPOINT_FALLBACK:
             hashes = await resources.run_in_disk_pool(hash_archive_contents, blobs.path_for_digest(digest))
             command = SaveCheckpoint2(*runner.key, digest, size_bytes, CheckpointContents(*hashes), final)
-        accepted = isinstance(await runner.report_to_cluster(command), Done)
+        result = await runner.report_to_cluster(command)
+        accepted = isinstance(result, Done) and (bool(result.value) or await _is_registered(runner, digest))
     if accepted:
         runner.events.files_registered.emit([digest])
     return accepted
+
+
+async def _is_registered(runner: JobContext, digest: str) -> bool:
+    """Tell a repeated registration from one that the cluster has ignored, such as that of a replaced job."""
+    with contextlib.suppress(ReplicaError):
+        return await runner.resources.replica.read_linearizable(lambda state: digest in state.artifacts)
+    return False
 
 
 async def report_checkpoint_not_saved(runner: JobContext, error: str) -> None:
@@ -192,3 +219,10 @@ async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool
         # The text may contain file names that are not valid UTF-8.
         printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
         await runner.report_to_cluster(ReportCheckpointProblem(*runner.key, lost, printable))
+
+
+def has_item_completed(runner: JobContext) -> bool:
+    """Return whether the job's item has completed, possibly through a replacement, and so needs no checkpoint."""
+    state = runner.resources.replica.live_state()
+    work = state.work.get(runner.job.work) if state is not None else None
+    return work is not None and work.status is WorkStatus.COMPLETED

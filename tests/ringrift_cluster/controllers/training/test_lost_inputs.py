@@ -9,6 +9,7 @@ from ringrift_cluster.controllers.evaluation.pairings import is_on_unreachable_n
 from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
 from ringrift_cluster.controllers.training.lost_inputs import MAX_EARLY_CANCELLATIONS
 from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
@@ -187,3 +188,11 @@ def test_an_interrupted_match_gets_either_another_job_or_another_item(replace_jo
     cluster.advance_time(SUSPECT_MS, beating=("a",))
     assert bool(replace_jobs_of_unreliable_nodes(cluster.state)) == replace_jobs
     assert is_on_unreachable_node(cluster.state, cluster.state.work["match"]) != replace_jobs
+
+
+def test_a_verdict_counts_on_a_restarting_voter_until_the_voter_is_suspect() -> None:
+    cluster = build_cluster("")
+    cluster.apply_steps(ReportPeerConnection("b", 1, True))
+    assert find_suitable_nodes(cluster.state, Stage(TEMPLATE), CONFIG) == {"a", "b"}
+    cut_off_b(cluster, SUSPECT_MS)
+    assert find_suitable_nodes(cluster.state, Stage(TEMPLATE), CONFIG) == {"a"}

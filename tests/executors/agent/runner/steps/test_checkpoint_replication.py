@@ -16,17 +16,20 @@ from executors.drivers.local import LocalDriver
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands import decode_command, encode_command
+from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.checkpoints import SaveCheckpoint2
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
 from statemachine.commands.peers import JoinPeer
+from statemachine.commands.work import AddWork
 from statemachine.feature_levels import CHECKPOINT_REPLICATION, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
+from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import two_nodes
-from tests.executors.agents import WAIT, AgentNode, run_agent_node
+from tests.executors.agents import WAIT, AgentNode, build_python_template, run_agent_node
 from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -239,3 +242,46 @@ async def test_an_upload_gives_way_to_the_files_that_jobs_wait_for(
         assert "PUT" not in methods
         may_continue.set()
         await wait_until_async(lambda: "PUT" in methods)
+
+
+async def start_pipeline_job(node: AgentNode) -> Job:
+    enable(node.cluster)
+    node.cluster.change_setting("template/t", build_python_template(RESUMES))
+    node.cluster.add_pipeline_work(AddWork("w", "task", template="t"))
+    job = node.cluster.place_work("w", "n1")
+    await node.wait_for_output(job.job, "up")
+    return job
+
+
+async def test_the_save_of_a_replaced_job_is_registered_after_its_reinstatement(tmp_path: Path) -> None:
+    async with run_agent_node(tmp_path) as worker:
+        cluster, job = worker.cluster, await start_pipeline_job(worker)
+        cluster.replace_job(job)
+        (tmp_path / "draft").write_text("1")
+        (tmp_path / "draft").replace(tmp_path / "checkpoints/w/step")
+        await cluster.advance_until(lambda: SaveCheckpoint2 in map(type, cluster.commands))
+        assert not kept(cluster)
+        cluster.reinstate_job(job)
+        await cluster.advance_until(lambda: kept(cluster))
+
+
+@pytest.mark.parametrize("has_completed", [False, True])
+async def test_a_replacement_resumes_from_the_uploaded_checkpoint_and_then_the_loser_deletes_its_directory(
+    tmp_path: Path, has_completed: bool
+) -> None:
+    async def scenario(cluster: MemoryCluster, first: AgentNode, second: AgentNode) -> None:
+        job, directory = await start_pipeline_job(first), first.data_dir / "checkpoints/w"
+        uploaded = await save(cluster, directory, "1")
+        second.agent.resources.store.blobs.add(first.agent.resources.store.blobs.path_for_digest(uploaded).read_bytes())
+        cluster.apply_commands(AddHolder(uploaded, "n2"))
+        await save(cluster, directory, "2")
+        cluster.replace_job(job)
+        if has_completed:
+            cluster.place_work("w", "n2")
+            await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+            assert cluster.work("w").metrics == {"step": "1"}
+        cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
+        await wait_until_async(lambda: not first.agent.runners)
+        assert directory.exists() != has_completed
+
+    await two_nodes(tmp_path, scenario)
