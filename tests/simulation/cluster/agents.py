@@ -79,7 +79,8 @@ class Agents:
 
     def hand_over(self, machine: Machine) -> None:
         """Stop a node's jobs, upload its last copies and leave, as an ephemeral node does on SIGTERM."""
-        if not machine.is_on or machine.name not in self._world.state.peers or not self._has_valid_token(machine):
+        is_member = machine.name in self._world.state.peers and self._has_valid_token(machine)
+        if not is_member or not machine.is_reachable:
             return
         for job in self._list_live_jobs(machine):
             if job.job in machine.disk.results:
@@ -160,6 +161,8 @@ class Agents:
                 self._upload_and_report_result(machine, job)
             elif name in machine.kill_evidence and job.actual is Actual.RUNNING and name not in machine.processes:
                 self._report_killed_job(machine, job)
+            elif name in machine.processes and not machine.processes[name].remaining_ms:
+                self._run_program(machine, job)  # The program has ended while its node was cut off.
             elif job.desired is Desired.STOP:
                 self._stop_job(machine, job)
             elif job.actual is not Actual.RUNNING:

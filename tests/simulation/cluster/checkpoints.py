@@ -10,6 +10,7 @@ from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.feature_levels import CHECKPOINT_FALLBACK
 from statemachine.schema.jobs import Job
 from statemachine.work import checkpoints
+from statemachine.work.availability import lacks_reliable_copy
 from tests.simulation.cluster.inputs import Fetch, Inputs
 from tests.simulation.cluster.machines import Machine
 from tests.simulation.cluster.storage import Storage
@@ -48,7 +49,8 @@ class Checkpoints:
         """Return the digest of the first checkpoint that a node can fetch, "" if there is none, or None to wait."""
         state = self._world.state
         for digest in checkpoints.list_digests_to_restore(state, state.work[job.work]):
-            outcome = self._inputs.fetch(machine, job, [digest])
+            is_skipped = digest not in machine.disk.files and lacks_reliable_copy(state, digest)
+            outcome = Fetch.FAILED if is_skipped else self._inputs.fetch(machine, job, [digest])
             if outcome is not Fetch.FAILED:
                 return digest if outcome is Fetch.DONE else None
             self.substitutes.add(job.fence)

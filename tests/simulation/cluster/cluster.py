@@ -143,6 +143,11 @@ class SimulatedCluster(Fleet):
         self.elapsed_ms = 0
         self.apply()
 
+    def restart_voters(self) -> None:
+        """Load the state from disk, and elect a leader. The cluster clock has stood still in the meantime."""
+        self.machine = restore_from_snapshot(self.machine)
+        self._elect_leader()
+
     def restart_follower(self) -> None:
         """Replace the second replica with one that loads a snapshot of the leader's state."""
         if self._follower is not None and _list_rows(self._follower) != _list_rows(self.machine):

@@ -18,6 +18,8 @@ from tests.simulation.cluster.world import World
 
 #: The durations of outages in minutes. The longest exceeds the time for which a dead node stays listed.
 OUTAGE_MINUTES = (1, 4, 20, 45, 90, 150)
+#: The durations of disconnections in minutes. The longest exceeds every lease but that of training.
+DISCONNECTION_MINUTES = (1, 2, 4, 10)
 #: The delays before a killed node restarts. The longest exceeds the lease of most jobs.
 RESTART_MINUTES = (0.5, 1.5, 6)
 #: The bandwidths of slow links. On the slowest, a model alone takes longer than a job's start limit.
@@ -40,6 +42,7 @@ class Faults:
             (self._interrupt_upload, 15),
             (self._reclaim_rented_machine, 200),
             (self._cut_off_rented_machine, 120),
+            (self._disconnect_busy_machine, 60),
             (self._slow_down_link, 120),
             (self._fill_disk, 180),
             (self._fail_leader, 40),
@@ -157,6 +160,17 @@ class Faults:
             machine.is_cut_off = True
             self._world.schedule(minutes, partial(_reconnect, machine))
 
+    def _disconnect_busy_machine(self) -> None:
+        """Cut off or freeze a machine whose job may be replaced, so that the job returns to its replacement."""
+        world = self._world
+        followers = (machine for machine in world.machines.values() if machine.role != "voter" and machine.is_reachable)
+        jobs = (world.state.jobs.get(name) for machine in followers for name in machine.processes)
+        if nodes := [job.peer for job in jobs if job and job.work_type != "selfplay"]:
+            machine, minutes = world.machines[self._rng.choice(nodes)], self._rng.choice(DISCONNECTION_MINUTES)
+            machine.is_cut_off, machine.is_frozen = True, self._rng.random() < 0.3
+            world.record_event("freeze" if machine.is_frozen else "disconnection", f"{machine.name} for {minutes} min")
+            world.schedule(minutes, partial(_reconnect, machine))
+
     def _slow_down_link(self) -> None:
         """Limit the link of a GPU node. Ephemeral nodes are exempt, because their handovers take no time."""
         machines = self._world.machines.values()
@@ -185,7 +199,7 @@ class Faults:
             for job in filter(None, map(jobs.get, machine.processes)):
                 is_training = job.work_type == "training" and job.actual == "running" and not job.rank
                 # A program that has restored a torn checkpoint fails while it loads, so it never saves.
-                if is_training and not self._agents.checkpoints.is_torn(job):
+                if is_training and machine.is_reachable and not self._agents.checkpoints.is_torn(job):
                     self._world.record_event("torn checkpoint", job.job)
                     self._agents.kill_program_while_it_saves(machine, job, after_snapshot=self._rng.random() < 0.5)
                     return
@@ -200,7 +214,7 @@ def _set_notebook_memory(machine: Machine, size_bytes: int) -> None:
 
 
 def _reconnect(machine: Machine) -> None:
-    machine.is_cut_off = False
+    machine.is_cut_off = machine.is_frozen = False
 
 
 def _repair_link(machine: Machine) -> None:

@@ -26,8 +26,12 @@ class Rule(StrEnum):
     CHECKPOINTS = "checkpoints"
     #: A replica that is restored from a snapshot stays identical.
     REPLICAS = "replicas"
-    #: Every config produces a model, or an alert that names the cause, in time.
+    #: Every config keeps producing models, unless it needs an operator or lacks a suitable machine.
     PROGRESS = "progress"
+    #: The pipeline continues within minutes without an unreachable machine and its files.
+    RECOVERY = "recovery"
+    #: One result of an item counts, only permitted jobs overlap, and a replacement costs no attempt and no progress.
+    REPLACEMENTS = "replacements"
     #: A stage that is announced is queued, and a stage with an obstacle is not.
     ANNOUNCEMENTS = "announcements"
     #: A config that stands still beside an idle machine raises an alert, and a config that advances does not.

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from tests.simulation.cluster.cloud import OFFERED_GIB, Provider
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.findings import Finding, Rule
@@ -73,6 +75,9 @@ class RandomRun(Simulation):
             self.progress.expect_models(key)
         self._run_until(UPGRADE_HOURS, lambda: False)
         self.administrator.raise_feature_level()
+        for key, replace_jobs in zip(CONFIGS, scenario.replace_jobs, strict=True):
+            config = replace(world.state.stored_configs[key], replace_jobs=replace_jobs)
+            assert world.request(change_setting(f"config/{key}", config))
         if scenario.has_independent_stages:
             self.programs.elo_gains = ELO_GAINS_WITH_COLLAPSES
             for key in CONFIGS:

@@ -68,6 +68,8 @@ class Scenario:
     has_independent_stages: bool
     #: Whether the second GPU node and the rented machines accept no connections.
     has_nat: bool
+    #: The `replace_jobs` that the operator gives each config, once the cluster has the newest level.
+    replace_jobs: tuple[bool | None, ...]
 
     @classmethod
     def draw(cls, seed: int, rng: random.Random) -> Scenario:
@@ -84,6 +86,7 @@ class Scenario:
             first_level=rng.choices(FIRST_LEVELS)[0],
             has_independent_stages=seed % 4 != 0,
             has_nat=rng.random() < 0.5,
+            replace_jobs=tuple(rng.choices((True, False, None), weights=(4, 1, 1), k=len(CONFIGS))),
         )
 
     def build_machines(self, rng: random.Random) -> list[Machine]:

@@ -36,6 +36,8 @@ from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.promotions import PromotionOracle
+from tests.simulation.cluster.oracle.recovery import RecoveryOracle
+from tests.simulation.cluster.oracle.replacements import ReplacementOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.results import ResultOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
@@ -86,6 +88,8 @@ class Simulation:
         self._files = FileOracle(world, training)
         self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
         self.progress = ProgressOracle(world, training)
+        self._recovery = RecoveryOracle(world, self.progress)
+        self._replacements = ReplacementOracle(world)
         self._spending = SpendingOracle(world, self.provider)
         self._conditions = ConditionsOracle(world)
         self._champions = ChampionOracle(world)
@@ -106,6 +110,7 @@ class Simulation:
         self.administrator = Administrator(world, storage, programs, self._spending)
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
+        self.agents.start_observers.append(self._replacements.observe_start)
         retries = RetriesOracle(world)
         self.agents.start_observers.append(retries.observe_start)
         memory_kills = MemoryKillOracle(world)
@@ -130,6 +135,8 @@ class Simulation:
             self._stalls.observe_restore,
             self._transfers.observe_restore,
             self._results.observe_restore,
+            self._recovery.observe_restore,
+            self._replacements.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
@@ -213,6 +220,8 @@ class Simulation:
         self._pauses.check_step()
         self._deletions.check_step()
         self._growth.check_step()
+        self._recovery.check_step()
+        self._replacements.check_step()
         self.pilots.check_step()
         self._stalls.observe_step()
         if world.is_due_every(minutes=5):

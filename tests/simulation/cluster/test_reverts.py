@@ -8,7 +8,8 @@ from statemachine.feature_levels import DEAD_NODE_RETENTION
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.patch_targets import check_patch
-from tests.simulation.cluster.reverts import NEVER, REVERTS, revert_fix
+from tests.simulation.cluster.reverts import REVERTS, revert_fix
+from tests.simulation.cluster.reverts.revert import NEVER
 
 #: A scenario must work with every seed. Several seeds expose a scenario that works only by chance.
 SEEDS = range(3)

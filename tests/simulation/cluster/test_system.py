@@ -39,6 +39,7 @@ COVERAGE = {
     *("torn checkpoint", "group kill", "ReportResume", "DismissFailures"),
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
+    *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),

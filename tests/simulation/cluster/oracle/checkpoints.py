@@ -37,6 +37,8 @@ class CheckpointOracle:
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
+            case SaveCheckpoint2(job=name) if state.jobs[name].replaced:
+                pass  # Only the item's current job saves checkpoints.
             case SaveCheckpoint2(job=name, digest=digest) if digest in state.artifacts:
                 if not (save := self._checkpoints.saves[digest]).is_torn:
                     self._complete_saves[state.jobs[name].work] = save

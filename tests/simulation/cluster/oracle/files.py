@@ -135,7 +135,8 @@ class FileOracle:
                 if state.artifacts[digest].created_at_ms == state.now_ms:
                     self._played[digest] = self._played.pop(digest)
             case SaveCheckpoint(job=name, digest=digest) | SaveCheckpoint2(job=name, digest=digest):
-                self._checkpoints[state.jobs[name].work] = digest
+                if not state.jobs[name].replaced:
+                    self._checkpoints[state.jobs[name].work] = digest
             case TakeOverBranch(branch=key):
                 parent = state.branches[key].spec.parent
                 self._promotions.setdefault(key, Promotion(parent, state.now_ms, self._windows[parent]))

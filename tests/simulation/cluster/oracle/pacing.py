@@ -15,7 +15,7 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.work.window import has_collapsed
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.oracle.progress import CAUSES
+from tests.simulation.cluster.oracle.excuses import is_node_idle, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.programs import find_input, is_from_user
 from tests.simulation.cluster.units import MINUTE_MS
@@ -23,18 +23,6 @@ from tests.simulation.cluster.world import World
 
 #: The longest time for which a node may be idle while a trainer waits for games.
 MAX_IDLE_MS = 20 * MINUTE_MS
-
-
-def is_node_idle(world: World, name: str) -> bool:
-    """Return whether a healthy node with a free GPU has no job."""
-    state, machine = world.state, world.machines.get(name)
-    peer = state.peers[name]
-    if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
-        return False
-    if machine.disk.is_low:
-        return False
-    is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
-    return is_available and len(peer.facts.gpus) > len(peer.gpu_drains) and not state.index.live_jobs_of(name)
 
 
 class PacingOracle:
@@ -107,7 +95,7 @@ class PacingOracle:
         is_playing = config.enabled and config.selfplay.stock > 0 and key in state.index.champions
         if not is_playing or not all(map(config.training.is_automatic, ("ahead_games", "stock"))):
             return False
-        if any(alert.kind in CAUSES for alert in alerts):
+        if needs_operator(alerts, key):
             return False
         control = state.config_controls.get(key)
         items = (item for item in state.work.values() if item.spec.config == key)

@@ -1,4 +1,4 @@
-"""Asserts that every config produces a model, or an alert that names the cause, in time."""
+"""Asserts that every config keeps producing models, unless it needs an operator or lacks a suitable machine."""
 
 from __future__ import annotations
 
@@ -7,22 +7,20 @@ from collections.abc import Sequence
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
 from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
-from tests.simulation.cluster.programs import SHUFFLE
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.world import World
 
-#: The longest time without a model and without an explanation. A training job takes 12 minutes.
+#: The longest time without a model, for a config that competes for a few GPUs. The `recovery` rule bounds its stops.
 MAX_SILENCE_MS = 3 * HOUR_MS
+CHECK_INTERVAL_MS = 5 * MINUTE_MS
 #: The time in which a running node must notice that its orphan has been registered.
 MAX_REGISTRATION_MS = 10 * MINUTE_MS
-#: The alerts that explain why a config does not train, if they name that config.
-CAUSES = frozenset(
-    {"stalled", "starved", "unserved_champion", "training_state_unavailable", "failing_selfplay", "failed_tests"}
-)
 
 
 class ProgressOracle:
@@ -36,6 +34,9 @@ class ProgressOracle:
 
     def expect_models(self, key: str) -> None:
         self._explained_at_ms[key] = self._world.now_ms
+
+    def list_expected_configs(self) -> list[str]:
+        return list(self._explained_at_ms)
 
     def _check_registration(self, command: Command) -> None:
         """Report an orphan that must be registered again although its node has been running since the first time."""
@@ -53,12 +54,14 @@ class ProgressOracle:
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
         for key in self._explained_at_ms:
-            if key in self._world.state.paused_configs or any(self._explains(alert, key) for alert in alerts):
+            if key in self._world.state.paused_configs or needs_operator(alerts, key):
                 self._explained_at_ms[key] = now_ms
             silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
+            if self._lacks_machine(key):
+                silent_since_ms = self._explained_at_ms[key] = min(silent_since_ms + CHECK_INTERVAL_MS, now_ms)
             silent_ms = now_ms - silent_since_ms
             if silent_ms > MAX_SILENCE_MS and (silent_ms > 2 * MAX_SILENCE_MS or not self._has_long_generation(key)):
-                self.report_no_model(key, f"and no alert for {silent_ms // HOUR_MS} hours")
+                self.report_no_model(key, f"and no excuse for {silent_ms // HOUR_MS} hours")
 
     def _has_long_generation(self, key: str) -> bool:
         """Return whether a config's automatic generation has grown, and the config has played games within an hour."""
@@ -80,13 +83,9 @@ class ProgressOracle:
         open_items = [f"{item.work} {item.status}" for item in items if item.status in OPEN_WORK]
         self._world.findings.report(Rule.PROGRESS, f"{key} has had no model {circumstances}; open: {open_items}")
 
-    def _explains(self, alert: Alarm, key: str) -> bool:
-        if alert.kind == "no_program":
-            return True  # Without the code, no config can run, so this alert need not name one.
-        if alert.kind == "dead_letters":
-            return (alert.config, alert.work_type) == (key, SHUFFLE)  # No other stage keeps failing.
-        if alert.kind == "jobs_not_starting":
-            state = self._world.state
-            nodes = (node for node in state.index.live_jobs if node in alert.headline)
-            return any(state.jobs[job].config == key for node in nodes for job in state.index.live_jobs_of(node))
-        return alert.kind in CAUSES and key in alert.sentence
+    def _lacks_machine(self, key: str) -> bool:
+        """Return whether the healthy nodes could not run an open stage of a config, even if they were idle."""
+        world, state = self._world, self._world.state
+        nodes = [name for name in state.peers if is_healthy_gpu_node(world, name)]
+        items = (item for item in state.work.values() if item.spec.config == key and item.status in OPEN_WORK)
+        return any(is_stage_item(item) and not can_nodes_run_item(world, nodes, item) for item in items)

@@ -15,7 +15,7 @@ from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import LIVE_WORK
 from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.oracle.pacing import is_node_idle
+from tests.simulation.cluster.oracle.excuses import is_node_idle
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 

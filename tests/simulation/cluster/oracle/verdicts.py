@@ -99,7 +99,8 @@ class VerdictOracle:
     def _can_play_correctly(self, machine: Machine) -> bool:
         state = self._world.state
         peer = state.peers.get(machine.name)
-        if peer is None or peer.draining or peer.programs or machine.defect or not machine.is_on or machine.disk.is_low:
+        is_faulty = machine.defect or not machine.is_reachable or machine.disk.is_low
+        if peer is None or peer.draining or peer.programs or is_faulty:
             return False
         # Self-play shares a GPU with evaluations, or gives way to them. Other jobs can occupy it for a long time.
         work_types = {state.jobs[name].work_type for name in state.index.live_jobs_of(machine.name)}

@@ -1,0 +1,52 @@
+"""The cases in which a config may stop: it needs an operator, or no suitable machine remains."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from statemachine.query_results import Alarm
+from statemachine.schema.work import Work
+from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
+from tests.simulation.cluster.machines import GANG_NETWORK
+from tests.simulation.cluster.programs import SHUFFLE
+from tests.simulation.cluster.world import World
+
+
+def needs_operator(alerts: Iterable[Alarm], key: str) -> bool:
+    """Return whether an alert reports one of the cases that `docs/internals/guarantees.md` leaves to an operator."""
+    return any(_asks_for_operator(alert, key) for alert in alerts)
+
+
+def _asks_for_operator(alert: Alarm, key: str) -> bool:
+    if alert.kind == "no_program":
+        return True  # Without the code, no config can run, so this alert need not name one.
+    if alert.kind == "dead_letters":
+        return (alert.config, alert.work_type) == (key, SHUFFLE)  # No other program keeps failing.
+    return alert.kind in ("unserved_champion", "training_state_unavailable") and key in alert.sentence
+
+
+def is_healthy_gpu_node(world: World, name: str) -> bool:
+    machine, peer = world.machines.get(name), world.state.peers[name]
+    if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
+        return False
+    if machine.disk.is_low:
+        return False
+    is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
+    return is_available and len(peer.facts.gpus) > len(peer.gpu_drains)
+
+
+def is_node_idle(world: World, name: str) -> bool:
+    """Return whether a healthy node with a free GPU has no job."""
+    return not world.state.index.live_jobs_of(name) and is_healthy_gpu_node(world, name)
+
+
+def can_nodes_run_item(world: World, nodes: Iterable[str], item: Work) -> bool:
+    """Return whether enough of these healthy GPU nodes have the memory, disk space and network for an item."""
+    needs = world.state.resource_needs(item.spec)
+    avoided_nodes = find_nodes_short_of_shared_memory(world.state, item)
+    machines = [world.machines[name] for name in nodes if name not in avoided_nodes]
+    machines = [machine for machine in machines if machine.disk.capacity_bytes is None]
+    machines = [machine for machine in machines if machine.facts.gpus[0].memory_bytes >= needs.vram_bytes]
+    if needs.nodes > 1:
+        machines = [machine for machine in machines if GANG_NETWORK in machine.facts.labels]
+    return len(machines) >= needs.nodes

@@ -1,0 +1,76 @@
+"""Reverts of the fixes for tests and promotions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers import work_items
+from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
+from statemachine.champions.periods import record_champion
+from statemachine.commands import Command
+from statemachine.schema.champions import PeriodCause
+from statemachine.txn import Txn
+from tests.simulation.cluster.directed import (
+    configs,
+    matches,
+    stops,
+)
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
+
+
+def _record_only_promotions(txn: Txn, config: str, digest: str, cause: PeriodCause, reason: str = "") -> None:
+    if cause is not PeriodCause.ROLLBACK:
+        record_champion(txn, config, digest, cause, reason)
+
+
+def _build_item_without_retries(*arguments: Any, **options: Any) -> Command:
+    return replace(work_items.build_stage_item(*arguments, **options), max_attempts=1)
+
+
+REVERTS = {
+    "test-follows-selected-code": Revert(
+        Rule.CONDITIONS,
+        matches.update_code_during_test,
+        {f"{CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
+    ),
+    "bad-node-decides-test": Revert(
+        Rule.VERDICTS,
+        matches.play_beside_biased_node,
+        {f"{CONTROLLERS}.evaluation.verdict_checks.NODE_REVIEWS": NEVER},
+    ),
+    "bad-node-fails-test": Revert(
+        Rule.VERDICTS,
+        matches.play_beside_node_that_cannot_start_player,
+        {
+            f"{CONTROLLERS}.evaluation.failed_evaluations._may_other_nodes_succeed": lambda *arguments: False,
+            f"{CONTROLLERS}.evaluation.pairings.build_stage_item": _build_item_without_retries,
+        },
+    ),
+    "voided-verdict-stays": Revert(
+        Rule.VERDICTS,
+        matches.void_games_of_finished_test,
+        {"statemachine.evaluation.withdrawals.VERDICT_WITHDRAWAL": NEVER},
+    ),
+    "rollback-leaves-no-period": Revert(
+        Rule.HISTORY,
+        configs.roll_back_champion,
+        {"statemachine.models.registry.record_champion": _record_only_promotions},
+    ),
+    "gate-ignores-manual-promotions": Revert(
+        Rule.PROMOTIONS,
+        stops.promote_manually,
+        {f"{CONTROLLERS}.training.promotion.are_promotions_manual": lambda state: False},
+    ),
+    "passed-candidate-is-skipped": Revert(
+        Rule.PROMOTIONS,
+        stops.promote_manually,
+        {
+            f"{CONTROLLERS}.training.promotion.list_overtaken_candidates": (
+                lambda state, key, *_: list_withheld_candidates(state, key)
+            )
+        },
+    ),
+}

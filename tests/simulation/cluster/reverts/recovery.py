@@ -1,0 +1,112 @@
+"""Reverts of the rules that replace the work of an unreliable node."""
+
+from __future__ import annotations
+
+from statemachine.jobs.retries import apply_retry_policy
+from statemachine.schema.jobs import Job
+from statemachine.schema.work import WorkStatus
+from statemachine.txn import Txn
+from tests.simulation.cluster.directed import lost_machines, returns
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
+
+_CONTROLLER = f"{CONTROLLERS}.health.replacement"
+_TRANSITIONS = "statemachine.jobs.replacements"
+
+
+def _reopen_item_for_job(txn: Txn, job: Job) -> bool:
+    txn.jobs.change(job.job, replaced=False)
+    txn.work.change(job.work, status=WorkStatus.RUNNING, job=job.job)
+    return True
+
+
+def _retry_item_of_any_job(txn: Txn, job: Job, error_class: str, reason: str) -> str:
+    return apply_retry_policy(txn, job, error_class, reason, was_stop_requested=False)
+
+
+REVERTS = {
+    "training-waits-for-lease": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_trainer_after_checkpoint,
+        {f"{_CONTROLLER}._needs_replacement": lambda state, job: False},
+    ),
+    "unstarted-job-waits-for-lease": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_node_before_job_of_user_starts,
+        {f"{_CONTROLLER}.is_revocable": lambda job: False},
+    ),
+    "selfplay-waits-for-lease": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_node_with_all_selfplay,
+        {f"{CONTROLLERS}.training.selfplay.is_node_reliable": lambda peer: True},
+    ),
+    "replacement-waits-for-selfplay": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_trainer_beside_long_selfplay,
+        {"ringrift_cluster.scheduler.interrupted_work.JOB_REPLACEMENT": NEVER},
+    ),
+    "training-waits-for-lost-games": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_games_of_queued_training,
+        {f"{CONTROLLERS}.training.lost_inputs._is_worth_waiting": lambda *_: True},
+    ),
+    "lost-games-cause-retry-delay": Revert(
+        Rule.RECOVERY,
+        lost_machines.lose_games_of_queued_training,
+        {f"{CONTROLLERS}.work_items.was_chain_cancelled_for_lost_input": lambda state, item: False},
+    ),
+    "late-model-counts-too": Revert(
+        Rule.REPLACEMENTS,
+        returns.return_after_training_completes,
+        {f"{_TRANSITIONS}.reinstate_job": _reopen_item_for_job},
+        other_rules=(Rule.TRAINING,),
+    ),
+    "late-match-counts-too": Revert(
+        Rule.REPLACEMENTS, returns.return_after_match_completes, {f"{_TRANSITIONS}.reinstate_job": _reopen_item_for_job}
+    ),
+    "first-result-is-discarded": Revert(
+        Rule.REPLACEMENTS,
+        returns.return_before_training_completes,
+        {f"{_TRANSITIONS}.reinstate_job": lambda txn, job: False},
+    ),
+    "disconnection-costs-progress": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_trainer_for_two_minutes,
+        {f"{_CONTROLLER}._is_further_along": lambda *_: False},
+    ),
+    "both-jobs-keep-running": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_trainer_for_two_minutes,
+        {f"{_CONTROLLER}._plan_returns": lambda state: ()},
+    ),
+    "returned-job-gets-replacement": Revert(
+        Rule.REPLACEMENTS,
+        returns.return_before_replacement_is_placed,
+        {"statemachine.work.eligibility.list_reinstatable_jobs": lambda state, item: []},
+    ),
+    "replacement-costs-attempt": Revert(
+        Rule.REPLACEMENTS,
+        returns.let_trainer_flap,
+        {f"{_TRANSITIONS}._count_ended_attempts": lambda item: item.attempts},
+    ),
+    "replaced-job-fails-item": Revert(
+        Rule.REPLACEMENTS,
+        returns.fail_replaced_job,
+        {"statemachine.jobs.retries.requeue_or_fail_item": _retry_item_of_any_job},
+    ),
+    "item-of-user-is-replaced": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_job_of_user,
+        {f"{module}.may_run_twice": lambda item: True for module in (_CONTROLLER, _TRANSITIONS)},
+    ),
+    "started-job-is-revoked": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_job_of_user,
+        {"statemachine.jobs.lifecycle._extend_start_lease_to_full_duration": lambda txn, job: None},
+    ),
+    "project-overlaps-without-consent": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_trainer_of_existing_project,
+        {f"{_CONTROLLER}.is_replacement_enabled": lambda state, item: True},
+    ),
+}

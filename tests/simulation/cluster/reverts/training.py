@@ -1,0 +1,123 @@
+"""Reverts of the fixes for the line of training, its checkpoints, pacing and growth."""
+
+from __future__ import annotations
+
+from ringrift_cluster.controllers import work_items
+from statemachine.commands.orphans import Origin
+from statemachine.jobs.checkpoint_fallback import Judgement
+from statemachine.models.training_line import _add_steps, get_training_lines
+from statemachine.state import State
+from statemachine.txn import Txn
+from tests.simulation.cluster.directed import (
+    jobs,
+    lines,
+    networks,
+    pacing,
+    restores,
+    training,
+)
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
+
+_LINE = "statemachine.models.training_line"
+#: The rules of feature level 5, which infer the line of training from sequence numbers.
+_INFERRED_LINES = {
+    f"{_LINE}.TRAINING_LINES": NEVER,
+    f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
+    f"{CONTROLLERS}.training.validation.TRAINING_LINES": NEVER,
+}
+
+
+def _has_reachable_copy(state: State, digest: str) -> bool:
+    return work_items.is_available(state, digest)
+
+
+def _add_steps_without_input_state(txn: Txn, key: str, models: list[str], state_digest: str) -> None:
+    is_input = any(step.state == state_digest for step in get_training_lines(txn.state, key)[0])
+    _add_steps(txn, key, models, "" if is_input else state_digest)
+
+
+REVERTS = {
+    "commands-starve-training": Revert(
+        Rule.PACING, jobs.train_during_batch_of_commands, {"statemachine.work.command_runs.COMMAND_BATCHES": NEVER}
+    ),
+    "outage-restarts-training": Revert(
+        Rule.TRAINING,
+        training.switch_off_holder_of_newest_state,
+        {f"{_LINE}._has_copy": _has_reachable_copy},
+    ),
+    "promoted-branch-is-not-trained": Revert(Rule.TRAINING, lines.promote_branch_during_training, _INFERRED_LINES),
+    "manual-item-restarts-training": Revert(Rule.TRAINING, lines.add_training_item_by_hand, _INFERRED_LINES),
+    "rollback-keeps-branch-state": Revert(
+        Rule.TRAINING, lines.roll_back_branch_after_training, {f"{_LINE}.undo_branch_promotion": lambda *_: None}
+    ),
+    "stopped-job-restarts-training": Revert(
+        Rule.TRAINING,
+        training.stop_training_half_way,
+        {f"{_LINE}._add_steps": _add_steps_without_input_state},
+    ),
+    "restore-restarts-training": Revert(
+        Rule.TRAINING,
+        restores.restore_backup_without_newest_state,
+        {
+            "statemachine.models.training_states.explain_if_newer_states_may_exist": lambda state, key: None,
+            f"{CONTROLLERS}.training.train.explain_if_newer_states_may_exist": lambda state, key: None,
+            "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": lambda *arguments: Origin(),
+        },
+    ),
+    "removed-node-restarts-training": Revert(
+        Rule.TRAINING,
+        training.switch_off_holder_of_newest_state,
+        {"statemachine.nodes.membership.DEAD_NODE_RETENTION": NEVER},
+    ),
+    "torn-checkpoint-fails-item": Revert(
+        Rule.CHECKPOINTS,
+        training.tear_checkpoint,
+        {"statemachine.jobs.checkpoint_fallback.judge_program_failure": lambda *arguments: Judgement()},
+    ),
+    "torn-checkpoint-displaces-complete": Revert(
+        Rule.CHECKPOINTS,
+        training.tear_checkpoint,
+        {"statemachine.artifacts.checkpoint_needs.CHECKPOINT_FALLBACK": NEVER},
+    ),
+    "cancelled-job-loses-checkpoint": Revert(
+        Rule.CHECKPOINTS,
+        training.cancel_training_after_checkpoint,
+        {"statemachine.jobs.checkpoint_reports.CHECKPOINTS_AFTER_CANCELLATION": NEVER},
+    ),
+    "growth-without-stall": Revert(
+        Rule.GROWTH,
+        networks.stall_until_growth_starts,
+        {f"{CONTROLLERS}.experiments.growth_rules._explain_missing_stall": lambda *_: ""},
+    ),
+    "growth-without-backoff": Revert(
+        Rule.GROWTH,
+        networks.cancel_growth_attempt,
+        {f"{CONTROLLERS}.experiments.growth_rules._explain_backoff": lambda *_: ""},
+    ),
+    "rollback-keeps-larger-network": Revert(
+        Rule.GROWTH,
+        networks.roll_back_switch_during_training,
+        {f"{_LINE}.reject_candidate": lambda *_: None, f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER},
+        other_rules=(Rule.TRAINING,),
+    ),
+    "equal-time-games-are-rated": Revert(
+        Rule.GROWTH,
+        networks.switch_to_larger_network,
+        {"statemachine.evaluation.elo.is_equal_time_pairing": lambda *_: False},
+    ),
+    "new-machines-stay-idle": Revert(
+        Rule.PACING, pacing.add_machines, {f"{CONTROLLERS}.training.selfplay.fills_cluster": lambda state, key: False}
+    ),
+    "collapsed-model-keeps-playing": Revert(
+        Rule.PACING,
+        pacing.collapse_training,
+        {
+            f"{CONTROLLERS}.training.selfplay_model.is_selfplay_limited_to_champion": lambda *_: False,
+            f"{CONTROLLERS}.training.selfplay_model.has_collapsed": lambda *_: False,
+        },
+    ),
+    "collapsed-games-are-trained-on": Revert(
+        Rule.PACING, pacing.collapse_training, {"statemachine.work.window.is_from_collapsed_model": lambda *_: False}
+    ),
+}
