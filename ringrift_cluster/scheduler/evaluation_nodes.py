@@ -34,7 +34,7 @@ def find_suitable_nodes(
 ) -> set[str]:
     """Return the nodes that could run an evaluation now if they were idle.
 
-    A suspect node has only missed heartbeats. It is worth waiting for before a player is blamed for a failure.
+    A suspect or disconnected node may return, so it is worth waiting for before a player is blamed for a failure.
     A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
     """
     needs = state.resource_needs(spec)
@@ -43,8 +43,8 @@ def find_suitable_nodes(
     for name, peer in state.peers.items():
         if peer.disconnected:
             peer = replace(peer, disconnected=False)
-        if includes_suspect_nodes and peer.status is PeerStatus.SUSPECT:
-            peer = replace(peer, status=PeerStatus.ALIVE)
+        if includes_suspect_nodes and peer.status is not PeerStatus.DEAD and not is_node_reliable(peer):
+            peer = replace(peer, status=PeerStatus.ALIVE, disconnected=False)
         if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None:
             suitable_nodes.add(name)
     return suitable_nodes
