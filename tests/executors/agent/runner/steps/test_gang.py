@@ -18,6 +18,7 @@ from executors.machine.gang_network import find_interface_address
 from executors.storage.store import BlobStore
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import CancelWork
+from statemachine.settings import Artifacts
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
@@ -175,6 +176,8 @@ def test_only_rank_0_stores_its_training_state(tmp_path: Path) -> None:
     async def test() -> None:
         code = "import os; open('inputs/state/rank', 'w').write(os.environ['NODE_RANK'])" + MEETS
         async with pair(tmp_path, build_python_template(code, env={"PLACE": ""}, state=True)) as (cluster, _, _):
+            # These agents serve no files, so the job must not wait for a second copy.
+            cluster.change_setting("artifacts", Artifacts(copies={"model": 0}))
             place(cluster, "a", "b")
             await wait_until_async(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
             (state,) = cluster.state.jobs["w.1"].outputs
