@@ -9,7 +9,7 @@ from random import Random
 
 from statemachine.commands import Command, encode_command
 from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
+from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.errors import Code, Refused, Rejected, Result
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -17,7 +17,7 @@ from statemachine.replica import Replica, ReplicaError
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
+from statemachine.types import Beat, JobProgress, MatchResult, Output, PeerFacts, Tally
 from statemachine.work.gang_members import NETWORK_LABEL
 from tests.simulation.raft.job_checks import JobChecks
 from tests.simulation.raft.loop import Clock
@@ -78,6 +78,7 @@ class Executor:
         self._held: dict[str, Process] = {}
         self._over: set[tuple[str, int]] = set()
         self._at_barrier: set[int] = set()
+        self._requested_leases: set[int] = set()
 
     async def run(self) -> None:
         await self._join()
@@ -169,12 +170,21 @@ class Executor:
                     self._report_to_cluster(ReportMemberReady(row.job, row.fence, "", "127.0.0.1", 1), row)
                 )
             return
+        if row.full_lease_ms:
+            self._request_full_lease(row)
+            return
         lease_ends_at = self._heard_at + row.lease_ms / 1000
         if not fit or self._clock() >= lease_ends_at - MARGIN_S:
             return
         process = self._held[row.job] = Process(self._node, row, work, self._clock, lease_ends_at)
         self._job_checks.start(process)
         self._start_job_task(row, self._run_attempt(process, row))
+
+    def _request_full_lease(self, row: Job) -> None:
+        """The cluster can revoke a job that has only its start lease, so its process must not start yet."""
+        if row.fence not in self._requested_leases:
+            self._requested_leases.add(row.fence)
+            self._group.create_task(self._report_to_cluster(RenewJobs((JobProgress(row.job, row.fence),)), row))
 
     def _start_job_task(self, row: Job, attempt: Awaitable[None]) -> None:
         self._over.add((row.job, row.fence))

@@ -9,6 +9,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.entries import decode_entry
 from statemachine.errors import Rejected, Result
 from statemachine.machine import StateMachine
+from statemachine.origins import is_controller_item
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -45,6 +46,8 @@ class JobChecks:
         self.started = 0
         self.members_started = 0
         self.lost = 0
+        #: The items of the pipeline whose jobs may overlap, because one of them was replaced.
+        self._replaced_items: set[str] = set()
         self._running: list[Running] = []
 
     # The log
@@ -78,7 +81,7 @@ class JobChecks:
             self.games[row.spec.config] = self.games.get(row.spec.config, 0) + inner.counts.get("games", 0)
 
     def _check_job_invariants(self, index: int) -> None:
-        """Check that each item has at most one live attempt, fences are unique, and game counts match the reports."""
+        """Check that each item has at most one current attempt, fences are unique, and games match the reports."""
         state = self.machine.state
         held: dict[str, str] = {}
         for peer in state.peers:
@@ -89,6 +92,11 @@ class JobChecks:
                 first_job = job.gang.first_job if job.gang else name
                 if job.gang and (problem := self._gang_problem(job)):
                     self._world.fail(f"entry {index}: the gang {first_job} {problem}")
+                if job.replaced:
+                    if not is_controller_item(state.work[job.work]):
+                        self._world.fail(f"entry {index}: {name} was replaced, although it belongs to a user")
+                    self._replaced_items.add(job.work)
+                    continue
                 if held.setdefault(job.work, first_job) != first_job:
                     self._world.fail(f"entry {index}: {job.work} has two live jobs, {held[job.work]} and {name}")
                 work = state.work[job.work]
@@ -125,7 +133,8 @@ class JobChecks:
         """Record a process start, and check that no other machine holds a valid lease for the same item."""
         self._running = [r for r in self._running if r.has_valid_lease()]
         for other in self._running:
-            if other.work == process.work and other.first_job != process.first_job:
+            is_other_attempt = other.work == process.work and other.first_job != process.first_job
+            if is_other_attempt and process.work not in self._replaced_items:
                 self._world.fail(
                     f"{process.node} started {process.job} (fence {process.fence}) while {other.node} ran "
                     f"{other.job} (fence {other.fence}) on a lease"
