@@ -67,6 +67,8 @@ class OutputUploader:
         #: Whether the cluster follows the uploads. Quick uploads of games are not worth their entries in the Raft log.
         self._is_reporting = False
         self._failure_counts: Counter[str] = Counter()
+        #: The targets whose latest attempt has failed. They may be lost, although they are not suspect yet.
+        self._failing_targets: set[str] = set()
         #: The furthest position by (digest, target), so that an upload that keeps starting over does not advance.
         self._furthest_bytes: dict[tuple[str, str], int] = {}
         self._advanced_at_s = clock.boot_s()
@@ -124,6 +126,8 @@ class OutputUploader:
         target = upload.copies.get(output.digest) if upload else None
         if target is None or target.startswith(STORE) or self._is_cancelled(state):
             return False
+        if target in self._failing_targets:
+            return True
         return target not in state.peers or not is_node_reliable(state.peers[target])
 
     def _needs_copy(self, output: Output, state: State) -> bool:
@@ -162,10 +166,12 @@ class OutputUploader:
             except BlobError as error:
                 self._store.upload_history.record_attempt(target.name, self._clock.boot_s() - started_s, 0)
                 self._failure_counts[target.name] += 1
+                self._failing_targets.add(target.name)
                 errors.append(str(error))
                 log.info("event=send_waits digest=%s target=%s error=%s", output.digest, target.name, error)
                 await self._report_progress(output, target, error=format_error_for_report(error))
             else:
+                self._failing_targets.discard(target.name)
                 self._store.upload_history.record_attempt(
                     target.name, self._clock.boot_s() - started_s, output.size_bytes
                 )

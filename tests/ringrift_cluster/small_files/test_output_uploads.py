@@ -236,8 +236,9 @@ async def test_a_retry_checks_the_unreported_outputs_again(site: StorageSite, ne
     assert len(voter.blobs.digests()) == 2
 
 
+@pytest.mark.parametrize("is_noticed", [False, True])
 async def test_a_copy_is_made_again_if_its_node_is_lost_during_a_later_upload(
-    site: StorageSite, network: InProcessNetwork
+    site: StorageSite, network: InProcessNetwork, is_noticed: bool
 ) -> None:
     site.node("lost", role="voter")
     site.node("survivor")
@@ -246,7 +247,8 @@ async def test_a_copy_is_made_again_if_its_node_is_lost_during_a_later_upload(
         if job.outputs[1].digest not in request.url.path:
             return None
         network.intercept = None
-        site.cluster.apply_commands(LeavePeer("lost", site.cluster.state.peers["lost"].incarnation))
+        if is_noticed:
+            site.cluster.apply_commands(LeavePeer("lost", site.cluster.state.peers["lost"].incarnation))
         return httpx.Response(507)
 
     network.intercept = lose_voter_during_second_upload
