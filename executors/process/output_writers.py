@@ -5,9 +5,10 @@
     feeds such a process through a pipe, or is its ancestor       the same
     any process, if a required output does not exist              the job fails
     a filter at the end of its input that may open an output      it is killed
+    such a filter that compresses a log or a report               the same
 
-Logs and reports do not count as outputs here. No other process delays the job, except briefly while it starts. The shim
-imports this module, so its rules apply here too.
+Logs and reports do not otherwise count as outputs. No other process delays the job, except briefly while it starts. The
+shim imports this module, so its rules apply here too.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ else:
     import writer_activity
 
 POLL_S = 0.02
+COMPRESSED_SUFFIXES = (".gz", ".xz", ".bz2", ".zst")
 #: The time after the program's exit in which a process that is still starting is given the chance to open its files.
 MAX_START_UP_S = 2.0
 #: Processes are judged to be idle only after they have been observed for this long.
@@ -116,7 +118,9 @@ class OutputWriters:
         is_start_up_time = time.monotonic() < self._start_up_ends_at_s
         starting_pids = {process.pid for process in processes if process.is_starting and is_start_up_time}
         filters = _find_filters_without_input(processes)
-        is_undecided = bool(starting_pids) or any(_may_open_output(process, outputs) for process in filters)
+        is_undecided = bool(starting_pids) or any(
+            _may_open_output(process, outputs) or _is_compressing_output(process, outputs) for process in filters
+        )
         if not (writers or is_undecided or self._is_stopping) and (pattern := outputs.find_missing_output()):
             # The job would fail now, so waiting delays no successful job.
             writers = {process.pid: pattern for process in filters or processes}
@@ -182,6 +186,12 @@ def _find_filters_without_input(processes: list[LeftoverProcess]) -> list[Leftov
     """Return the processes whose stdin is a pipe that nothing writes to any more."""
     fed_pipes = {pipe for process in processes for pipe in process.written_pipes}
     return [process for process in processes if process.stdin_pipe and process.stdin_pipe not in fed_pipes]
+
+
+def _is_compressing_output(process: LeftoverProcess, outputs: output_paths.OutputPaths) -> bool:
+    """Even a log or a report is unreadable if its compressor is killed."""
+    paths = map(outputs.make_relative, process.written_paths)
+    return any(path.endswith(COMPRESSED_SUFFIXES) and outputs.find_kind(path) is not None for path in paths)
 
 
 def _may_open_output(process: LeftoverProcess, outputs: output_paths.OutputPaths) -> bool:

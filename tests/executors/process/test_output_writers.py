@@ -120,6 +120,11 @@ def test_a_killed_holder_is_only_logged(folder: JobDir, script: str, path: str) 
     assert path in (folder.path / "stderr.log").read_text()
 
 
+def test_the_compressor_of_a_report_finishes(folder: JobDir) -> None:
+    count_games(folder, f"seq 9 > out/games; seq 5 > >(exec sh -c '{SLOW}; gzip' > out/report.gz)")
+    assert len(gzip.decompress((folder.out / "report.gz").read_bytes()).split()) == 5
+
+
 def test_a_worker_that_blocks_on_a_pipe_does_not_get_the_grace_period(folder: JobDir) -> None:
     program = "import os; os.fork() or os.read(os.pipe()[0], 1)"
     assert count_games(folder, f"exec > out/games; seq 9; {sys.executable} -c '{program}'", grace_s=100.0) == 9
