@@ -1,6 +1,6 @@
 """Counts the records in an output file, as specified by an output rule of a job template.
 
-    lines         complete lines
+    lines         lines that are not blank
     rows:TABLE    rows of a SQLite table, after merging the write-ahead log into the database;
                   append :COLUMN=VALUE to count only matching rows
     npz:ARRAY     length of the first axis of an array in an NPZ file, read from its header
@@ -31,6 +31,8 @@ from executors.storage.compression import DecompressionError, detect_file_compre
 CHUNK_BYTES = 1024 * 1024
 MAX_JSON_BYTES = 1024 * 1024
 MAX_HEADER_BYTES = 64 * 1024
+#: In UTF-16, a newline includes a zero byte.
+_BLANK_BYTES = b" \t\r\0"
 #: Extensions of compression formats that have no reliable signature.
 _UNDETECTABLE_SUFFIXES = (".br", ".lzma", ".zz", ".sz", ".snappy")
 
@@ -99,8 +101,25 @@ def decompress_temporarily(path: Path) -> Iterator[Path]:
 
 
 def count_lines(path: Path) -> int:
-    """Count complete lines. A last line without a newline is ignored."""
-    return sum(chunk.count(b"\n") for chunk in read_content(path))
+    """Count the lines that are not blank. The last line needs no newline, unless it is an unfinished JSON object."""
+    line_count, last_line = 0, b""
+    for chunk in read_content(path):
+        *lines, last_line = (last_line[:MAX_JSON_BYTES] + chunk).split(b"\n")
+        line_count += sum(1 for line in lines if line.strip(_BLANK_BYTES))
+    last_line = last_line.strip(_BLANK_BYTES)
+    return line_count + (bool(last_line) and not _is_unfinished_json_object(last_line))
+
+
+def _is_unfinished_json_object(line: bytes) -> bool:
+    if not line.startswith(b"{"):
+        return False
+    if len(line) >= MAX_JSON_BYTES:
+        return not line.endswith(b"}")  # Only the ends of such a line have been kept.
+    try:
+        json.loads(line.decode(errors="replace"))
+    except (ValueError, RecursionError):
+        return True
+    return False
 
 
 def truncate_partial_line(path: Path) -> None:

@@ -110,7 +110,7 @@ def test_an_unreadable_format_is_published_but_not_counted(tmp_path: Path, files
 
 def test_a_large_content_fills_neither_the_memory_nor_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "large.zst"
-    path.write_bytes(zstd.compress(bytes(32 << 20) + b"\n"))
+    path.write_bytes(zstd.compress(b"x" * (32 << 20) + b"\n"))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=2_468))
     tracemalloc.start()
     try:

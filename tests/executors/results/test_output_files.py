@@ -24,10 +24,22 @@ def test_outputs_are_ordered_by_name_with_numbers_compared_by_value(tmp_path: Pa
     assert files == [tmp_path / "out" / name for name in names]
 
 
-def test_only_complete_lines_count_and_a_torn_one_is_cut_off(tmp_path: Path) -> None:
+@pytest.mark.parametrize("chunk_bytes", [1, 1024])
+@pytest.mark.parametrize(
+    "content",
+    [b"1\n2\n", b"1\n2", b"1\r\n\r\n2\r\n \n", b"{}\n{}", b'{}\n{}\n{"a": {}', "1\r\n2\r\n".encode("utf-16")],
+)
+def test_each_record_counts_as_one_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, chunk_bytes: int
+) -> None:
+    monkeypatch.setattr(counting, "CHUNK_BYTES", chunk_bytes)
+    (tmp_path / "games").write_bytes(content)
+    assert count_records(tmp_path / "games", "lines") == 2
+
+
+def test_a_torn_line_is_cut_off(tmp_path: Path) -> None:
     path = tmp_path / "g.jsonl"
     path.write_bytes(b"1\n2\n3")
-    assert count_records(path, "lines") == 2
     counting.truncate_partial_line(path)
     assert path.read_bytes() == b"1\n2\n"
     counting.truncate_partial_line(path)
