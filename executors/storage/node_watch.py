@@ -36,6 +36,7 @@ class NodeWatch:
     async def abort_if_lost(self, name: str) -> AsyncIterator[None]:
         """Interrupt the block with httpx.ReadTimeout if the node is both unreliable and silent."""
         loop, timeout = asyncio.get_running_loop(), asyncio.timeout(None)
+        timer: asyncio.TimerHandle
 
         def check_node(previous_count: int) -> None:
             nonlocal timer

@@ -63,7 +63,9 @@ def _cancel_audits_of_dead_nodes(state: State) -> list[Command]:
     commands: list[Command] = []
     for key in state.configs():
         group = state.index.group("audit", key)
-        for _, _, name in group.queue if group else ():
+        if group is None:
+            continue
+        for _, _, name in group.queue:
             item = state.work[name]
             nodes = filter(None, map(state.peers.get, state.resource_needs(item.spec).peers))
             if has_purpose(item, Purpose.AUDIT) and not any(node.status in REACHABLE for node in nodes):
