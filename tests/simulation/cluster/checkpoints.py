@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from executors.agent.runner.steps.checkpoints import is_checkpoint_stranded
 from statemachine.artifacts import checkpoint_needs
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.feature_levels import CHECKPOINT_FALLBACK
 from statemachine.schema.jobs import Job
 from statemachine.work import checkpoints
-from statemachine.work.availability import lacks_reliable_copy
 from tests.simulation.cluster.inputs import Fetch, Inputs
 from tests.simulation.cluster.machines import Machine
 from tests.simulation.cluster.storage import Storage
@@ -49,7 +49,7 @@ class Checkpoints:
         """Return the digest of the first checkpoint that a node can fetch, "" if there is none, or None to wait."""
         state = self._world.state
         for digest in checkpoints.list_digests_to_restore(state, state.work[job.work]):
-            is_skipped = digest not in machine.disk.files and lacks_reliable_copy(state, digest)
+            is_skipped = digest not in machine.disk.files and is_checkpoint_stranded(state, digest)
             outcome = Fetch.FAILED if is_skipped else self._inputs.fetch(machine, job, [digest])
             if outcome is not Fetch.FAILED:
                 return digest if outcome is Fetch.DONE else None

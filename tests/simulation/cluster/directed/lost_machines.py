@@ -40,6 +40,14 @@ def start_pipeline(
     run.progress.expect_models(SOLO_CONFIG)
 
 
+def wait_for_job_with_copied_inputs(run: DirectedRun, work_type: str = "training") -> Job:
+    """Return a running job whose item would lose no input with its node, and would therefore not be cancelled."""
+    job = run.wait_for_running_job(work_type)
+    digests = run.state.work[job.work].reads
+    run.wait_until(lambda: all("voter" in run.state.artifacts[digest].holders for digest in digests))
+    return job
+
+
 def wait_for_replacement(run: DirectedRun, job: Job) -> Job:
     """Return the next job of the same item, when it runs."""
     item = run.wait_until(lambda: (row := run.state.work[job.work]).status == "running" and row.job != job.job and row)
@@ -65,7 +73,7 @@ def _lose_node_of_job(run: DirectedRun, job: Job, *, max_minutes: float) -> Job:
 
 def lose_trainer_after_checkpoint(run: DirectedRun) -> None:
     start_pipeline(run)
-    job = run.wait_for_running_job("training")
+    job = wait_for_job_with_copied_inputs(run)
     run.wait_until(lambda: run.agents.checkpoints.saves)
     assert _lose_node_of_job(run, job, max_minutes=2).resumed
 
@@ -74,7 +82,7 @@ def lose_trainer_beside_long_selfplay(run: DirectedRun) -> None:
     run.start_cluster()
     config = run.add_config()
     run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, replace_jobs=True)))
-    job = run.wait_for_running_job("training")
+    job = wait_for_job_with_copied_inputs(run)
     selfplay = run.wait_for_running_job("selfplay")
     process = run.world.machines[selfplay.peer].processes[selfplay.job]
     process.total_ms = process.remaining_ms = HOUR_MS
@@ -83,7 +91,7 @@ def lose_trainer_beside_long_selfplay(run: DirectedRun) -> None:
 
 def lose_gang_member(run: DirectedRun) -> None:
     start_pipeline(run, gpu_nodes=3, gang_size=2)
-    run.wait_for_running_job("training")
+    wait_for_job_with_copied_inputs(run)
     run.run_for(minutes=1)
     members = [job for job in run.state.jobs.values() if job.gang]
     _lose_node_of_job(run, run.world.rng.choice(members), max_minutes=3.5)
@@ -124,7 +132,7 @@ def lose_games_of_queued_training(run: DirectedRun) -> None:
 
 def raise_level_while_trainer_is_lost(run: DirectedRun) -> None:
     start_pipeline(run, replace_jobs=None, level=JOB_REPLACEMENT - 1)
-    job = run.wait_for_running_job("training")
+    job = wait_for_job_with_copied_inputs(run)
     run.world.machines[job.peer].is_cut_off = True
     run.run_for(minutes=4)
     assert run.state.work[job.work].job == job.job

@@ -6,7 +6,12 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Job
 from statemachine.types import Needs
-from tests.simulation.cluster.directed.lost_machines import start_pipeline, wait_for_completion, wait_for_replacement
+from tests.simulation.cluster.directed.lost_machines import (
+    start_pipeline,
+    wait_for_completion,
+    wait_for_job_with_copied_inputs,
+    wait_for_replacement,
+)
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import Machine, Process
 from tests.simulation.cluster.scenario import SOLO_CONFIG
@@ -15,7 +20,7 @@ from tests.simulation.cluster.users import REASON
 
 
 def _cut_off_node(run: DirectedRun, work_type: str = "training") -> tuple[Job, Machine]:
-    job = run.wait_for_running_job(work_type)
+    job = wait_for_job_with_copied_inputs(run, work_type)
     machine = run.world.machines[job.peer]
     machine.is_cut_off = True
     return job, machine
@@ -30,7 +35,6 @@ def _race_with_replacement(run: DirectedRun, work_type: str, *, returns_first: b
     start_pipeline(run)
     job, machine = _cut_off_node(run, work_type)
     replacement = wait_for_replacement(run, job)
-    # Both results are ready before the agents learn that a job must stop.
     winner, loser = (job, replacement) if returns_first else (replacement, job)
     _get_process(run, winner).remaining_ms = 0
     machine.is_cut_off = not returns_first
@@ -112,7 +116,8 @@ def let_trainer_flap(run: DirectedRun) -> None:
     start_pipeline(run, gpu_nodes=4)
     job, machine = _cut_off_node(run)
     process = _get_process(run, job)
-    process.total_ms = process.remaining_ms = 30 * MINUTE_MS
+    process.total_ms += 20 * MINUTE_MS
+    process.remaining_ms += 20 * MINUTE_MS
     outage_count = 8
     for _ in range(outage_count):
         machine.is_cut_off = True

@@ -59,7 +59,7 @@ REVERTS = {
         Rule.REPLACEMENTS,
         returns.return_after_training_completes,
         {f"{_TRANSITIONS}.reinstate_job": _reopen_item_for_job},
-        other_rules=(Rule.TRAINING,),
+        other_rules=(Rule.TRAINING, Rule.FILES, Rule.RESULTS),
     ),
     "late-match-counts-too": Revert(
         Rule.REPLACEMENTS, returns.return_after_match_completes, {f"{_TRANSITIONS}.reinstate_job": _reopen_item_for_job}
