@@ -105,8 +105,10 @@ def _describe_missing_result(folder: Path, template: Template) -> str:
 
 def _parse_last_summary_line(folder: Path, template: Template) -> _SummarySearch:
     """Return the values from the last output line that matches the `summary` pattern."""
+    if not template.summary:
+        return _SummarySearch(SummaryCountsAndMetrics({}, {}))
     timeout = None
-    for stream in ("stdout", "stderr") if template.summary else ():
+    for stream in ("stdout", "stderr"):
         try:
             match = _find_last_summary_match(folder, stream, template.summary)
         except TimeoutError as error:

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 import httpx
 
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.state import State
 
 #: A transfer ends if its node is unreliable, and has exchanged no data with this node for one such interval.

@@ -19,8 +19,8 @@ from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import start_failures
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer, PeerStatus

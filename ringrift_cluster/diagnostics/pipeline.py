@@ -18,9 +18,9 @@ from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_replacement
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
 from statemachine.jobs import input_waits
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus

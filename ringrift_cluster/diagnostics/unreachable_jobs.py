@@ -6,9 +6,9 @@ from ringrift_cluster.controllers.config_advice import describe_config_change
 from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from statemachine.cluster.reliability import describe_node_status
 from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.nodes.reliability import describe_node_status
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work

@@ -13,7 +13,7 @@ from ringrift_cluster.fleet import inventory
 from ringrift_cluster.monitoring.bill import get_hourly_price_cents
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
-from statemachine.nodes.reliability import describe_node_status, is_node_reliable
+from statemachine.cluster.reliability import describe_node_status, is_node_reliable
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State

@@ -8,10 +8,10 @@ from itertools import islice
 from ringrift_cluster.scheduler.evaluation_nodes import has_job_on_other_node
 from ringrift_cluster.scheduler.match_budget import has_match_time_left, has_rating_time_left, may_start_gating_match
 from statemachine import generated_ids
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import get_test_origin, has_purpose
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus

@@ -11,9 +11,9 @@ from collections.abc import Callable, Collection, Mapping
 
 from msgspec.structs import replace
 
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import reviews
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.settings.game_configs import Stage
@@ -43,8 +43,8 @@ def find_suitable_nodes(
     for name, peer in state.peers.items():
         if peer.disconnected:
             peer = replace(peer, disconnected=False)
-        if includes_suspect_nodes and peer.status is not PeerStatus.DEAD and not is_node_reliable(peer):
-            peer = replace(peer, status=PeerStatus.ALIVE, disconnected=False)
+        if includes_suspect_nodes and peer.status is PeerStatus.SUSPECT:
+            peer = replace(peer, status=PeerStatus.ALIVE)
         if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None:
             suitable_nodes.add(name)
     return suitable_nodes

@@ -31,8 +31,8 @@ from ringrift_cluster.scheduler.node_selection import (
     is_overloaded,
 )
 from ringrift_cluster.scheduler.training_placement import compute_reservation_offer
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import quarantine
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State

@@ -9,7 +9,7 @@ from zlib import crc32
 from msgspec import Struct
 
 from statemachine.artifacts.durability import Durability, is_permanent_node
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State

@@ -9,9 +9,9 @@ from statemachine.artifacts.durability import Durability, configured_copies, is_
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.registry import add_holder
 from statemachine.artifacts.replication import compute_free_storage_bytes
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.artifacts import AddHolder
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job, OutputUpload
 from statemachine.schema.work import Work

@@ -10,9 +10,9 @@ An item completes once, so the result of only one job counts. The `replacement` 
 
 from __future__ import annotations
 
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob
 from statemachine.errors import Code, Refused
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import is_controller_item, was_created_by_request
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus

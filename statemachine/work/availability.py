@@ -6,8 +6,8 @@ undone waits until the file is unavailable, which means that its holders are dea
 
 from __future__ import annotations
 
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.feature_levels import JOB_REPLACEMENT, REACHABLE_CHAMPIONS
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from msgspec import Struct
 
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus

@@ -21,9 +21,9 @@ from executors.storage.errors import BlobError
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE

@@ -33,12 +33,12 @@ from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
 from statemachine.artifacts import last_copies
 from statemachine.cluster.control import nodes_below_feature_level
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.errors import Code
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.replica import Consistency
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PeerStatus

@@ -35,8 +35,8 @@ from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, Ga
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.errors import UNDECODABLE, Code
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer

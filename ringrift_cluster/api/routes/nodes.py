@@ -29,9 +29,9 @@ from ringrift_cluster.protocol.peers import (
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.artifacts import last_copies
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.errors import Code
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.queries import count_reliable_nodes
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import Beat

@@ -29,7 +29,7 @@ from ringrift_cluster.protocol.pipeline import Pipeline
 from statemachine import queries
 from statemachine.accounting import prices
 from statemachine.artifacts.shortfall import count_files_without_holder
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.figures import Totals
 from statemachine.state import State
 from statemachine.tallies import ConfigResults

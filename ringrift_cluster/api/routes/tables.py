@@ -47,8 +47,8 @@ from ringrift_cluster.protocol.tables import (
     WorkSearch,
     WorkTable,
 )
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.evaluation.elo import get_config_match_results
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Ranking
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.models import Model, ModelStatus

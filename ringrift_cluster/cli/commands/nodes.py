@@ -27,7 +27,7 @@ from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopySummary
-from statemachine.nodes.reliability import describe_node_status
+from statemachine.cluster.reliability import describe_node_status
 from statemachine.schema.peers import Peer
 
 app = Group(help="List, drain, restart and retire nodes and their GPUs.")

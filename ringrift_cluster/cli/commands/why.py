@@ -18,7 +18,7 @@ from ringrift_cluster.cli.render.format import format_byte_size, get_first_line
 from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.query_results import Why
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import WorkStatus

@@ -12,13 +12,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.projects.game_modules import is_game_module_template
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob, RevokeJob, StopJob
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.jobs.lifecycle import is_revocable
 from statemachine.jobs.replacements import may_run_twice
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import has_purpose
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus

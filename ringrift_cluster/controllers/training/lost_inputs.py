@@ -23,11 +23,11 @@ from ringrift_cluster.controllers.work_items import (
     list_numbered_items_and_next_names,
     was_chain_cancelled_for_lost_input,
 )
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.jobs.input_waits import is_preparing
 from statemachine.models.training_line import find_head
 from statemachine.models.training_states import find_reason_training_must_wait
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State

@@ -35,11 +35,11 @@ from ringrift_cluster.controllers.work_items import (
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.reasons import add_reason_code
 from statemachine.schema.work import LIVE_WORK, WorkStatus

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import Peer
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import start_failures
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import StartFailures
 from statemachine.state import State

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.state import State
 

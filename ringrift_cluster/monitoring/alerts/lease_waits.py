@@ -10,9 +10,9 @@ from ringrift_cluster.controllers.health.replacement import is_replaceable_item
 from ringrift_cluster.controllers.obstacles import find_pause
 from ringrift_cluster.diagnostics.unreachable_jobs import describe_wait_for_unreachable_node, is_replacement_expected
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.jobs.lifecycle import is_revocable
-from statemachine.nodes.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import LIVE_WORK

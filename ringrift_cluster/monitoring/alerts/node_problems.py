@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_nodes
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.query_results import Alarm
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.peers import Peer

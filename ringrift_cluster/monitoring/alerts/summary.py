@@ -14,7 +14,7 @@ from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_node_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
-from statemachine.nodes.reliability import is_node_reliable
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.queries import count_reliable_nodes
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
