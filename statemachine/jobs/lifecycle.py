@@ -400,7 +400,8 @@ def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     if job.gang:
         gangs.stop_gang_after_member_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
-    txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
+    if not job.replaced:  # The replacement has been announced, and the loss changes nothing more.
+        txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
     _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)
 
 

@@ -105,6 +105,7 @@ def test_the_end_of_a_replaced_job_without_a_full_result_leaves_the_item_alone(e
     else:
         cluster.apply_steps(ending)
     assert not cluster.state.index.replaced_jobs
+    assert not cluster.events("JobLost")
     assert (cluster.state.work["w"], cluster.state.peers["a"].failures) == (item, 0)
     assert list_digests_to_restore(cluster.state, item) == [digest_of("saved")]
 
