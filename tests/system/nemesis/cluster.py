@@ -54,6 +54,7 @@ class NemesisCluster(TestCluster):
     voting: list[str] = field(default_factory=list)
     #: followers that may become voters
     spares: tuple[str, ...] = ("f1", "f2")
+    start_timeout_s: float = 60.0
 
     @staticmethod
     def names(voters: int, followers: int) -> list[str]:
@@ -102,14 +103,14 @@ class NemesisCluster(TestCluster):
         self.configure_nodes()
         for node in self.voter_nodes:
             node.start()
-        leader = self.leader()
+        leader = self.leader(timeout_s=self.start_timeout_s)
         if self.credentials:
             self.credentials.let_in(leader)
         for node in self.nodes.values():
             if not node.alive:
                 node.start()
             node.token = self.credentials.token if self.credentials else ""
-            wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+            wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", self.start_timeout_s)
 
     def _clock(self, name: str) -> Mapping[str, str]:
         if not self.hosts.own_clocks:

@@ -20,6 +20,8 @@ from tests.system.recovery.site import FAULTS, ROLES, VOTER_ROLES
 
 #: In these cases the machine returns after two minutes. They start first, because they take the longest.
 RETURNING = (("leader", "cut-off"), ("follower", "frozen"), ("ephemeral", "cut-off"))
+#: Without these cases, each role is still lost once with its connections closing, and once silently.
+OPTIONAL_CASES = ("leader-frozen", "voter-cut-off", "follower-cut-off", "ephemeral-frozen", "commands-voter-cut-off")
 
 
 def build_cases() -> dict[str, Callable[[Path], dict[str, float]]]:
@@ -38,7 +40,7 @@ def run_case(name: str, keep: bool) -> bool:
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     try:
         times = build_cases()[name](folder)
-    except Exception:  # The other cases continue.
+    except Exception:  # noqa: BLE001 - the other cases continue.
         print(f"{name}: FAILED; the logs are in {folder}\n{traceback.format_exc()}", flush=True)
         return False
     details = "".join(f"\n    {work:24}{seconds:5.1f} s" for work, seconds in times.items() if len(times) > 1)
@@ -51,20 +53,22 @@ def run_case(name: str, keep: bool) -> bool:
 def main() -> int:
     cases = build_cases()
     parser = argparse.ArgumentParser(prog="python -m tests.system.recovery", description=__doc__)
-    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"any of {', '.join(cases)}; default: all")
-    parser.add_argument("--clusters", type=int, default=5, help="the number of cases that run at the same time")
+    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"any of {', '.join(cases)}")
+    parser.add_argument("--all", action="store_true", help=f"also run {', '.join(OPTIONAL_CASES)}")
+    parser.add_argument("--clusters", type=int, default=4, help="the number of cases that run at the same time")
     parser.add_argument("--keep", action="store_true", help="also keep the logs of cases that pass")
     args = parser.parse_args()
     if unknown := set(args.cases) - set(cases):
         parser.error(f"unknown case {', '.join(sorted(unknown))}; choose from {', '.join(cases)}")
     if reason := network.missing():
         parser.error(f"cannot run the check: {reason}")
+    names = args.cases or [name for name in cases if args.all or name not in OPTIONAL_CASES]
     network.sweep()
     # The workers inherit this handler, so that they stop their nodes when the pool terminates them.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     # Each case needs a new process, which moves into the network of its cluster.
     with multiprocessing.get_context("fork").Pool(args.clusters, maxtasksperchild=1) as pool:
-        results = pool.map(partial(run_case, keep=args.keep), args.cases or cases, chunksize=1)
+        results = pool.map(partial(run_case, keep=args.keep), names, chunksize=1)
     print(f"{sum(results)} of {len(results)} cases passed")
     return 0 if all(results) else 1
 

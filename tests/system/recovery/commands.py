@@ -1,4 +1,4 @@
-"""Commands that are submitted just after the loss of a voter run on the other voters."""
+"""Commands that are submitted just after the loss of a voter run on the other nodes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.system.recovery.site import open_site
 SUBMIT_AFTER_S = 2.0
 #: The limit allows for a busy machine, but not for a wait until the voter is suspect, which takes at least 28 s.
 LIMIT_S = 20.0
-#: One command for each voter, so that a scheduler that still relies on the lost voter gives it one.
-ITEMS = ("command-1", "command-2", "command-3")
+#: One command for each node, so that a scheduler that still relies on the lost voter gives it one.
+ITEMS = ("command-1", "command-2", "command-3", "command-4")
 
 
 def measure_commands(folder: Path, role: str, fault: str) -> dict[str, float]:

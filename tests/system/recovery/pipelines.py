@@ -1,6 +1,7 @@
 """One loss interrupts 16 pipelines: during and just after each stage, with and without a training state.
 
 Until the loss, commands occupy all slots of the other machines, so every job and every first copy is on the victim.
+The voters stay occupied until a follower has taken over the work, because a follower learns of a loss last.
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ STAGES = ("selfplay", "training", "export", "gating", "next-training")
 CPU_SLOTS = 64
 #: The limit allows for a busy machine, but not for a wait until the node is dead (180 s) or a lease expires (300 s).
 LIMIT_S = 110.0
+#: The time for the remaining jobs of all pipelines.
+FINISH_S = 150.0
 ABSENCE_S = 120.0
-POLL_S = 0.5
+POLL_S = 1.0
 USER_ITEM = "user-job"
 
 
@@ -43,6 +46,8 @@ class Pipeline(NamedTuple):
 
 PROJECTS = ("plain", "state")
 PIPELINES = [Pipeline(*values) for values in itertools.product(("during", "after"), STAGES[:-1], PROJECTS)]
+#: A verdict takes many jobs, so only these configs finish their gating tests.
+GATED_CONFIGS = {"during-gating-state", "after-gating-plain"}
 #: The replacements of these jobs still run when the victim returns. All others have completed by then.
 OVERLAPPING = [Pipeline("during", stage, "state") for stage in ("training", "export", "gating")]
 
@@ -73,13 +78,14 @@ class Scenario:
         lost_at_s = time.time()
         with self._site.lose_victim(fault):
             (self._site.cluster.folder / "loss").write_text(f"{lost_at_s} {self._victim}\n")
+            self._may_finish = self._is_needed_for_restart
+            self._wait_for_none(self._list_interrupted_configs, "the interrupted work", LIMIT_S)
+            times = {pipeline.config: self._list_restarts(pipeline)[0].at_s - lost_at_s for pipeline in PIPELINES}
             self._may_finish = lambda start: (
                 start.machine != self._victim and (start.config, start.stage) not in held_stages
             )
-            self._wait_for_none(self._list_interrupted_configs, "the interrupted work", LIMIT_S)
-            times = {pipeline.config: self._list_restarts(pipeline)[0].at_s - lost_at_s for pipeline in PIPELINES}
             if returns:
-                wait_until(lambda: self._release_until(lost_at_s + ABSENCE_S), "the return", SETUP_S)
+                wait_until(lambda: self._release_until(lost_at_s + ABSENCE_S), "the return", SETUP_S, interval_s=POLL_S)
             else:
                 self._verify_results()
             assert self._site.read_table("work")[USER_ITEM]["status"] == "running", "the user's job lost its lease"
@@ -109,15 +115,15 @@ class Scenario:
         self._site.assign_leader()
         # A loss just after a heartbeat takes the longest to detect.
         heard_at_ms = self._read_heartbeat_ms()
-        wait_until(lambda: self._read_heartbeat_ms() > heard_at_ms, "a heartbeat", SETUP_S)
+        wait_until(lambda: self._read_heartbeat_ms() > heard_at_ms, "a heartbeat", SETUP_S, interval_s=0.5)
         starts = [self._list_held(pipeline)[0] for pipeline in PIPELINES if pipeline.moment == "after"]
         for start in starts:
             self._programs.release(start)
         items = [start.item for start in starts]
-        wait_until(lambda: not self._list_incomplete(items), "the stages to complete", SETUP_S)
+        wait_until(lambda: not self._list_incomplete(items), "the stages to complete", SETUP_S, interval_s=0.2)
 
     def _verify_results(self) -> None:
-        self._wait_for_none(self._list_unfinished_configs, "a promotion and the next training job", LIMIT_S)
+        self._wait_for_none(self._list_unfinished_configs, "a promotion and the next training job", FINISH_S)
         model_counts = Counter(model["config"] for model in self._site.read_table("models").values())
         assert model_counts == {pipeline.config: 2 for pipeline in PIPELINES}, f"models by config: {model_counts}"
         failed_items = [name for name, item in self._site.read_table("work").items() if item["failed_on"]]
@@ -140,7 +146,8 @@ class Scenario:
 
     def _release_programs(self) -> None:
         for start in self._programs.list_held():
-            if start.stage != STAGES[-1] and self._may_finish(start):
+            is_last = start.stage == STAGES[-1] or (start.stage == "gating" and start.config not in GATED_CONFIGS)
+            if not is_last and self._may_finish(start):
                 self._programs.release(start)
 
     def _precedes_held_stage(self, start: Start) -> bool:
@@ -148,6 +155,13 @@ class Scenario:
         if pipeline is None or STAGES.index(start.stage) >= STAGES.index(pipeline.stage):
             return False
         return start == self._programs.list_starts(config=start.config, stage=start.stage)[0]
+
+    def _is_needed_for_restart(self, start: Start) -> bool:
+        """Select the follower's filler, and the self-play without which an interrupted training has no games."""
+        if start.machine == self._victim or start.machine in self._site.cluster.voting:
+            return False
+        lacks_games = start.config.startswith(("after-selfplay", "after-gating"))
+        return start.stage == "filler" or (start.stage == "selfplay" and lacks_games)
 
     def _read_heartbeat_ms(self) -> int:
         return self._site.read_table("peers")[self._victim]["heard_at_ms"]
@@ -166,7 +180,7 @@ class Scenario:
         models = self._site.read_table("models").values()
         promoted = {model["config"] for model in models if model["generation"] and model["promoted_at_ms"]}
         training = {start.config for start in self._programs.list_starts(stage=STAGES[-1])}
-        return [pipeline.config for pipeline in PIPELINES if pipeline.config not in promoted & training]
+        return sorted((GATED_CONFIGS - promoted) | ({pipeline.config for pipeline in PIPELINES} - training))
 
     def _list_incomplete(self, items: list[str]) -> list[str]:
         work = self._site.read_table("work")

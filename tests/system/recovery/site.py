@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 from collections.abc import Iterator
@@ -47,8 +48,14 @@ class Site:
         self.programs = Programs(cluster.folder / "programs")
         self._network = network
         self._role = role
-        self.victim = cluster.leader() if role in VOTER_ROLES else cluster.nodes["f1"]
+        self.victim = cluster.nodes[self._find_voter_of_follower() if role in VOTER_ROLES else "f1"]
         self.survivors = [node for node in cluster.nodes.values() if node is not self.victim]
+
+    def _find_voter_of_follower(self) -> str:
+        """Return the voter whose loss also interrupts the follower's log stream and heartbeats."""
+        follower = self.cluster.nodes["f1"]
+        voters = wait_until(lambda: re.findall(r"event=channel_open voter=(\w+)", follower.log), "a channel", SETUP_S)
+        return voters[-1]
 
     def assign_leader(self) -> None:
         """Give the victim its role. On a busy machine, an election can have changed the leader."""
@@ -97,8 +104,8 @@ class Site:
 
 @contextlib.contextmanager
 def open_site(folder: Path, role: str, cpu_slots: int) -> Iterator[Site]:
-    """Start the smallest cluster that survives the loss of a node with this role. All its nodes run jobs."""
-    voters, followers = (3, 0) if role in VOTER_ROLES else (1, 2)
+    """Start a small cluster that keeps a quorum and a follower when it loses a node with this role."""
+    voters, followers = (3, 1) if role in VOTER_ROLES else (1, 2)
     with Network(RecoveryCluster.names(voters, followers), seed=0) as network:
         cluster = RecoveryCluster(
             folder,
@@ -109,6 +116,7 @@ def open_site(folder: Path, role: str, cpu_slots: int) -> Iterator[Site]:
             hosts=Hosts(snapshot_every_entries=10_000),
             credentials=Credentials(folder),
             spares=(),
+            start_timeout_s=SETUP_S,
             has_ephemeral_followers=role == "ephemeral",
         )
         try:
