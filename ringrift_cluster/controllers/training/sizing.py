@@ -1,6 +1,7 @@
 """Adjusts the automatic sizes of each config to its machines, its programs and its age.
 
-    job          long enough to hide the start-up: five times the start-up in a young config, twenty times later
+    job          long enough to hide the start-up: five times the start-up in a young config, twenty times later,
+                 and less than that if machines are lost often
     generation   at least the games of one job per slot; later also long enough to hide the start-up of training and
                  of the matches that each generation needs. A training job takes all games that are waiting.
     steps        fewer per game if the trainer cannot keep up, down to one sample per position
@@ -16,6 +17,7 @@ from collections.abc import Mapping
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
+from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
 from ringrift_cluster.controllers.training.throughput import SelfplayFleet, Trainer
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
@@ -157,7 +159,8 @@ def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet,
     young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
     timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
     max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
-    job_ms = _settle(current.job_ms or initial_ms, min(max(min(young_ms, mature_ms), short_ms), max_ms))
+    wanted_ms = min(young_ms, mature_ms, compute_least_wasteful_job_ms(state, fleet.start_ms))
+    job_ms = _settle(current.job_ms or initial_ms, min(max(wanted_ms, short_ms), max_ms))
     is_unchanged = not current.job_ms and job_ms == initial_ms
     return selfplay.job_ms if is_unchanged else job_ms
 
