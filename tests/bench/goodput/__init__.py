@@ -1,0 +1,1 @@
+"""Simulates the goodput of training on rented machines that are lost without warning."""
