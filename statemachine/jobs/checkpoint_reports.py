@@ -13,7 +13,7 @@ from statemachine.feature_levels import CHECKPOINT_FALLBACK, CHECKPOINT_REPLICAT
 from statemachine.jobs.lifecycle import get_job_checking_fencing_token
 from statemachine.schema.checkpoints import CheckpointRecord, CheckpointStatus, Resumption
 from statemachine.schema.jobs import LIVE_JOB, Job
-from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Output
@@ -29,8 +29,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint | SaveCheckpoint2) -> bool
     if job.rank:
         raise Refused(Code.INVALID, f"job {job.job!r} has rank {job.rank}, but only rank 0 saves checkpoints")
     work = txn.work.require(job.work)
-    is_kept_for_retry = work.status is WorkStatus.CANCELLED and txn.cluster.supports(CHECKPOINTS_AFTER_CANCELLATION)
-    if job.replaced or (work.status not in LIVE_WORK and not is_kept_for_retry):
+    if not _has_use_for_checkpoint(txn, work, job, is_final=isinstance(cmd, SaveCheckpoint2) and cmd.final):
         return False
     latest_checkpoint = checkpoints.latest_checkpoint(txn.state, work)
     if latest_checkpoint is not None and latest_checkpoint.digest == cmd.digest:
@@ -56,6 +55,14 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint | SaveCheckpoint2) -> bool
     checkpoint_needs.prune_checkpoints(txn, txn.artifacts.require(cmd.digest))
     txn.emit("CheckpointSaved", job.work, job=job.job, peer=job.peer, **txn.work_event_details(job))
     return True
+
+
+def _has_use_for_checkpoint(txn: Txn, work: Work, job: Job, *, is_final: bool) -> bool:
+    if job.replaced:
+        # A job that continues registers its checkpoint when it is reinstated.
+        return is_final and work.status is WorkStatus.PENDING and job.job == get_last_job_id(work)
+    is_kept_for_retry = work.status is WorkStatus.CANCELLED and txn.cluster.supports(CHECKPOINTS_AFTER_CANCELLATION)
+    return work.status in LIVE_WORK or is_kept_for_retry
 
 
 @handles(ReportCheckpointProblem)

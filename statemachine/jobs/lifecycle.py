@@ -27,7 +27,7 @@ from statemachine.commands.jobs import (
     StopJob,
 )
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import REWORDED_TEXTS, STOP_BEFORE_REQUEUE
+from statemachine.feature_levels import JOB_REPLACEMENT, REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
 from statemachine.jobs import (
     gangs,
@@ -364,6 +364,13 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
 def is_revocable(job: Job) -> bool:
     """Return whether a job's program cannot have started, because its agent has not obtained the full lease."""
     return bool(job.full_lease_ms)
+
+
+def grant_full_leases_after_restore(txn: Txn) -> None:
+    """Make all jobs irrevocable, because the lost log entries may record that their agents got the full lease."""
+    if txn.cluster.supports(JOB_REPLACEMENT):
+        for name in sorted(name for names in txn.state.index.live_jobs.values() for name in names):
+            _extend_start_lease_to_full_duration(txn, txn.jobs.require(name))
 
 
 @handles(RevokeJob)

@@ -19,7 +19,7 @@ from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import list_live_jobs_of_item
-from statemachine.work.replaced_jobs import list_reinstatable_jobs
+from statemachine.work.replaced_jobs import list_competing_jobs
 
 
 def may_run_twice(item: Work) -> bool:
@@ -61,6 +61,7 @@ def replace_job(txn: Txn, cmd: ReplaceJob) -> None:
             job="",
             attempts=_count_ended_attempts(item),
             ready_at_ms=txn.now_ms,
+            expires_at_ms=txn.now_ms + item.spec.ttl_ms if item.spec.ttl_ms else 0,
             reason=reason,
             error_class="lost",
             replacements=(item.replacements or 0) + 1,
@@ -71,14 +72,15 @@ def replace_job(txn: Txn, cmd: ReplaceJob) -> None:
 def reinstate_job_of_returned_node(txn: Txn, cmd: ReinstateJob) -> None:
     job = require_live_job_of_agent(txn, cmd.job, cmd.fence)
     is_behind = job.actual is not Actual.RUNNING and txn.work.require(job.work).status is WorkStatus.RUNNING
-    if is_behind or not is_node_reliable(txn.peers.require(job.peer)) or not reinstate_job(txn, job):
+    can_continue = job.desired is Desired.RUN and is_node_reliable(txn.peers.require(job.peer))
+    if is_behind or not can_continue or not reinstate_job(txn, job):
         raise Refused(Code.CONFLICT, f"job {job.job!r} is not a replaced job that can continue on {job.peer}")
 
 
 def reinstate_job(txn: Txn, job: Job) -> bool:
     """Make a replaced job the job of its item again. Return False if the item has no use for the job."""
     item = txn.work.require(job.work)
-    if job not in list_reinstatable_jobs(txn.state, item):
+    if job not in list_competing_jobs(txn.state, item):
         return False
     _set_current_jobs_aside(txn, item, stop_reason=f"{job.peer} has returned, and its job is further along")
     txn.jobs.change(job.job, replaced=False)

@@ -32,9 +32,14 @@ def lacks_reliable_copy(state: State, digest: str) -> bool:
     artifact = state.artifacts.get(digest)
     if artifact is None or not state.cluster.supports(JOB_REPLACEMENT):
         return is_artifact_unavailable(state, digest)
-    if any(is_node_reliable(state.peers[name]) for name in artifact.holders if name in state.peers):
+    if any(_can_serve_files(state.peers[name]) for name in artifact.holders if name in state.peers):
         return False
-    return not any(is_node_reliable(state.peers[name]) for name, _ in find_object_store_proxy_nodes(state, artifact))
+    return not any(_can_serve_files(state.peers[name]) for name, _ in find_object_store_proxy_nodes(state, artifact))
+
+
+def _can_serve_files(peer: Peer) -> bool:
+    """A suspect node that answers probes never becomes dead, so a wait for its files would never end."""
+    return is_node_reliable(peer) or (peer.status is PeerStatus.SUSPECT and peer.vouched_at_ms > peer.heard_at_ms)
 
 
 def lacks_copy_for_promotion(state: State, digest: str) -> bool:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from statemachine.schema.jobs import Desired, Job
+from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.state import State
 
 
 def list_reinstatable_jobs(state: State, item: Work) -> list[Job]:
-    """Return the replaced jobs of an unfinished item that may still be running, oldest first.
+    """Return the competing jobs of an item that have not been asked to stop."""
+    return [job for job in list_competing_jobs(state, item) if job.desired is Desired.RUN]
+
+
+def list_competing_jobs(state: State, item: Work) -> list[Job]:
+    """Return the replaced jobs of an unfinished item whose result would count, oldest first.
 
     A job from before a manual retry does not count, because the operator may have changed the program.
     """
     if not item.replacements or item.status not in OPEN_WORK:
         return []
     jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants_before + 1, item.grants + 1))
-    # A job that has ended has the desired state `stop`.
-    return [job for job in jobs if job.replaced and job.desired is Desired.RUN]
+    return [job for job in jobs if job.replaced and job.actual in LIVE_JOB]

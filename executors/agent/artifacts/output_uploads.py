@@ -31,7 +31,7 @@ from statemachine.schema.jobs import OutputUpload
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import Output
-from statemachine.work.replaced_jobs import list_reinstatable_jobs
+from statemachine.work.replaced_jobs import list_competing_jobs
 
 log = logging.getLogger(__name__)
 
@@ -138,7 +138,7 @@ class OutputUploader:
     def _is_cancelled(self, state: State) -> bool:
         work, job = state.work.get(self._job.work), state.jobs.get(self._job.job)
         if work is not None and job is not None and job.replaced:
-            return job not in list_reinstatable_jobs(state, work)
+            return job not in list_competing_jobs(state, work)
         return work is not None and work.job == self._job.job and work.status not in LIVE_WORK
 
     def _get_reported_upload(self, state: State) -> OutputUpload | None:

@@ -122,9 +122,12 @@ def _is_further_along(state: State, job: Job, replacement: Job) -> bool:
         return True
     if job.output_upload or replacement.output_upload:
         return not replacement.output_upload
-    # A resumed program may count from zero, so the remainders are compared.
-    if counter := min(job.total.keys() & replacement.total.keys(), default=""):
-        return _count_remainder(job, counter) <= _count_remainder(replacement, counter)
+    # A resumed program may count from zero, so the remainders are compared. They decide only if they agree.
+    counters = job.total.keys() & replacement.total.keys()
+    leads = (_count_remainder(replacement, counter) - _count_remainder(job, counter) for counter in counters)
+    verdicts = {lead > 0 for lead in leads if lead}
+    if len(verdicts) == 1:
+        return verdicts.pop()
     return _measure_run_time_ms(state, job) >= _measure_run_time_ms(state, replacement)
 
 

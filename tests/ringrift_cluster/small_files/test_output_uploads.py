@@ -261,7 +261,8 @@ async def test_a_replaced_job_uploads_only_while_its_result_can_count(site: Stor
     voter = site.node("voter", role="voter")
     ended = EndedJob(site.node("trainer"), ("model",), is_pipeline=True)
     site.cluster.replace_job(ended.job)
+    site.cluster.apply_commands(StopJob(ended.job.job, ended.job.fence, "its replacement is further along"))
     if has_lost:
-        site.cluster.apply_commands(StopJob(ended.job.job, ended.job.fence, "its replacement is further along"))
+        site.cluster.apply_commands(CancelWork(ended.job.work))
     await ended.uploading
     assert bool(voter.blobs.digests()) != has_lost

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from statemachine.commands import Command
+from statemachine.commands.checkpoints import CheckpointContents, SaveCheckpoint2
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
@@ -21,6 +22,7 @@ from statemachine.commands.jobs import (
     SaveCheckpoint,
     StopJob,
 )
+from statemachine.commands.peers import VouchForPeer
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code, Done
 from statemachine.feature_levels import JOB_REPLACEMENT
@@ -28,7 +30,8 @@ from statemachine.jobs.lifecycle import is_revocable
 from statemachine.jobs.retries import GRANTS_PER_ATTEMPT
 from statemachine.schema.work import get_last_job_id
 from statemachine.settings import Limits, Timing
-from statemachine.types import JobProgress
+from statemachine.types import JobProgress, VoterInfo
+from statemachine.work.availability import lacks_reliable_copy
 from statemachine.work.checkpoints import list_digests_to_restore
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import add_gang_work, assign_gang, start_gang
@@ -124,6 +127,30 @@ def test_a_reinstated_job_saves_checkpoints_and_fails_like_any_other() -> None:
     assert (get_last_job_id(item), list_digests_to_restore(cluster.state, item)[0]) == ("w.3", digest_of("newest"))
 
 
+def test_a_replaced_job_that_must_stop_still_delivers_its_checkpoint_or_its_result() -> None:
+    cluster = replace_first_job(address_job(StopJob, "w.1", "a drain"), send_heartbeats("a"))
+    cluster.assert_refused(address_job(ReinstateJob, "w.1"), Code.CONFLICT)
+    cluster.apply_steps(
+        address_job(SaveCheckpoint2, "w.1", digest_of("final"), 10, CheckpointContents("a", "b"), final=True)
+    )
+    assert list_digests_to_restore(cluster.state, cluster.state.work["w"])[0] == digest_of("final")
+    assert cluster.apply_steps(report_model("w.1"))["published"]
+
+
+def test_a_replaced_item_gets_a_new_time_to_live() -> None:
+    cluster = create_cluster(add_pipeline_origin(add_work("w", ttl_ms=10_000)), *START_ON_A)
+    silence_nodes(cluster, "a")
+    cluster.apply_steps(address_job(ReplaceJob, "w.1"))
+    assert cluster.advance_time(9_000).status("w") == "pending"
+
+
+def test_a_suspect_node_that_answers_probes_still_serves_its_files() -> None:
+    cluster = replace_first_job()
+    assert lacks_reliable_copy(cluster.state, digest_of("saved"))
+    cluster.apply_steps(VouchForPeer("a", 1, "b"))
+    assert not lacks_reliable_copy(cluster.state, digest_of("saved"))
+
+
 def test_no_replacement_is_placed_after_the_node_has_returned() -> None:
     replace_first_job(send_heartbeats("a")).assert_placement_refused(assign_work("w", "b"), "job_returned")
 
@@ -169,6 +196,9 @@ def test_a_job_that_may_start_without_asking_is_not_revocable() -> None:
     steps = add_work("w"), assign_work("w", "a")
     assert not is_revocable(create_cluster(*steps, request_full_lease("w.1")).job("w"))
     assert not is_revocable(create_cluster(*steps, level=JOB_REPLACEMENT - 1).job("w"))
+    restored = create_cluster(*steps)
+    restored.machine.begin_new_cluster("new", VoterInfo("b", "b:1"), "a restore")
+    assert not is_revocable(restored.job("w"))
 
 
 def test_lost_nodes_never_exhaust_the_assignments_of_an_item() -> None:
@@ -192,7 +222,8 @@ def test_a_gang_is_replaced_when_its_reachable_members_have_ended(lost_rank: int
     )
     cluster.apply_steps(assign_gang("w", survivor.peer, "c"))
     start_gang(cluster, "w")
-    assert not cluster.apply_steps(report_model(lost.job))["published"]
+    assert cluster.copy_via_snapshot().apply_steps(report_model(lost.job))["published"] == (lost_rank == 0)
+    cluster.apply_steps(address_job(FailJob, lost.job, "stopped", "as requested"))
     assert (cluster.status("w"), cluster.job("w").desired, cluster.state.work["w"].attempts) == ("running", "run", 1)
     check_rows(cluster.state)
 

@@ -109,6 +109,16 @@ def test_the_job_that_is_further_along_continues(progress: dict[str, tuple[int, 
     assert run_controller(cluster) == [winner] == [cluster.job("w").job]
 
 
+def test_the_run_time_decides_if_the_counters_disagree() -> None:
+    cluster = start_replacement()
+    for job, counts in (("w.1", {"batches": 1, "epochs": 8}), ("w.2", {"batches": 6, "epochs": 1})):
+        cluster.apply_steps(
+            RenewJobs((JobProgress(job, cluster.state.jobs[job].fence, counts, dict.fromkeys(counts, 9)),))
+        )
+    silence_nodes(cluster, ms=HEARTBEAT_MS)
+    assert run_controller(cluster) == ["w.1"]
+
+
 def test_a_node_that_returns_without_its_processes_does_not_stop_the_replacement() -> None:
     cluster = start_replacement()
     cluster.apply_steps(join_node("a", incarnation=2), send_heartbeats("a"))
