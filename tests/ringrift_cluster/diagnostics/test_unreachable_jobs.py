@@ -17,7 +17,7 @@ from statemachine.commands.jobs import ReinstateJob, ReplaceJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
 from tests.support.messages import mentions
 from tests.support.replacements import START_ON_A, TRAINING, add_pipeline_origin, create_cluster, silence_nodes
 from tests.support.state_machine import (
@@ -71,11 +71,11 @@ def test_a_reinstated_job_is_the_first_job_of_its_item(cluster: StateMachineClus
 @pytest.mark.parametrize(
     ("item", "setting", "level", "alert_count"),
     [
-        (TRAINING, None, JOB_REPLACEMENT, 1),
+        (TRAINING, None, SUPPORTED_FEATURE_LEVEL, 1),
         (TRAINING, None, JOB_REPLACEMENT - 1, 1),
-        (TRAINING, True, JOB_REPLACEMENT, 0),
-        (add_work("w", "training"), None, JOB_REPLACEMENT, 0),
-        (add_pipeline_origin(add_work("w"), Purpose.SELFPLAY), None, JOB_REPLACEMENT, 0),
+        (TRAINING, True, SUPPORTED_FEATURE_LEVEL, 0),
+        (add_work("w", "training"), None, SUPPORTED_FEATURE_LEVEL, 0),
+        (add_pipeline_origin(add_work("w"), Purpose.SELFPLAY), None, SUPPORTED_FEATURE_LEVEL, 0),
     ],
 )
 def test_only_a_pipeline_that_waits_for_a_lease_has_the_alert(

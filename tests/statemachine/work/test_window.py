@@ -9,7 +9,7 @@ from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, For
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.work import AddWork3, CancelWork
 from statemachine.errors import Code
-from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.eligibility import find_unavailable_input_obstacle
@@ -98,7 +98,7 @@ def test_the_names_of_more_than_ten_thousand_files_sort_in_their_order() -> None
     assert names == sorted(set(names))
 
 
-@pytest.mark.parametrize("level", [JOB_REPLACEMENT - 1, JOB_REPLACEMENT])
+@pytest.mark.parametrize("level", [JOB_REPLACEMENT - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_window_skips_the_games_that_only_a_suspect_node_can_serve(level: int) -> None:
     nodes = join_node("a", labels=("store:a",)), join_node("b", labels=("store:b",))
     cluster = given(*nodes, define_template(), level=level)

@@ -22,7 +22,7 @@ from ringrift_cluster.monitoring.alerts.summary import find_health_alerts
 from ringrift_cluster.monitoring.node_table import build_node_row
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands import encode_command
-from statemachine.feature_levels import DISCONNECTED_VOTERS
+from statemachine.feature_levels import DISCONNECTED_VOTERS, SUPPORTED_FEATURE_LEVEL
 from statemachine.queries import count_reliable_nodes
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.peers import SSH
@@ -122,7 +122,7 @@ def test_placement_and_all_views_agree_on_a_disconnected_voter() -> None:
 
 
 async def test_the_task_commits_its_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    replica = MemoryReplica("a", NODES, level=DISCONNECTED_VOTERS)
+    replica = MemoryReplica("a", NODES, level=SUPPORTED_FEATURE_LEVEL)
     joined = await replica.propose([encode_command(join_node("c"))])
     monkeypatch.setattr(replica, "status", lambda: dataclasses.replace(STATUS, voters_heard=WITHOUT_C))
     monkeypatch.setattr(voter_connections, "POLL_INTERVAL_S", 0)
