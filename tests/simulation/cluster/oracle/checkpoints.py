@@ -37,11 +37,11 @@ class CheckpointOracle:
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
-            case SaveCheckpoint2(job=name) if state.jobs[name].replaced:
-                pass  # Only the item's current job saves checkpoints.
             case SaveCheckpoint2(job=name, digest=digest) if digest in state.artifacts:
                 if not (save := self._checkpoints.saves[digest]).is_torn:
                     self._complete_saves[state.jobs[name].work] = save
+            case SaveCheckpoint2(job=name) if state.jobs[name].replaced:
+                pass  # The item has continued without this job.
             case SaveCheckpoint2(job=name) if state.work[state.jobs[name].work].status is WorkStatus.CANCELLED:
                 self._world.findings.report(Rule.CHECKPOINTS, f"the save of the cancelled job {name} was not kept")
             case FailJob(job=name):

@@ -135,7 +135,7 @@ class FileOracle:
                 if state.artifacts[digest].created_at_ms == state.now_ms:
                     self._played[digest] = self._played.pop(digest)
             case SaveCheckpoint(job=name, digest=digest) | SaveCheckpoint2(job=name, digest=digest):
-                if not state.jobs[name].replaced:
+                if not state.jobs[name].replaced or digest in state.artifacts:
                     self._checkpoints[state.jobs[name].work] = digest
             case TakeOverBranch(branch=key):
                 parent = state.branches[key].spec.parent

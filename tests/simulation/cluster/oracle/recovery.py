@@ -91,7 +91,7 @@ class RecoveryOracle:
                 yield Wait(f"{job.job} has kept its item on the unreachable {job.peer}", self._choose_limit_ms(job))
         pending_items = [state.work[name] for _, _, group in state.index.groups() for _, _, name in group.queue]
         for key in self._progress.list_expected_configs():
-            if key in state.paused_configs:
+            if key in state.paused_configs or not state.controller("population").enabled:
                 continue
             own_items = [item for item in pending_items if item.spec.config == key and is_pipeline_item(item)]
             own_jobs = [job for job in jobs if job.config == key and is_pipeline_item(state.work[job.work])]
@@ -129,7 +129,9 @@ class RecoveryOracle:
     def _iter_waits_beside_idle_nodes(self, key: str, pending_items: list[Work], jobs: list[Job]) -> Iterator[Wait]:
         world = self._world
         ready_items = [item for item in pending_items if self._has_completed_dependencies(item)]
-        interrupted_items = [item for item in ready_items if item.error_class == "lost" and is_stage_item(item)]
+        # Any other self-play item serves as well as an interrupted one.
+        lost_items = [item for item in ready_items if item.error_class == "lost" and item.spec.work_type != "selfplay"]
+        interrupted_items = list(filter(is_stage_item, lost_items))
         is_stopped = self._is_stopped(key, jobs)
         if not is_stopped and not interrupted_items:
             return

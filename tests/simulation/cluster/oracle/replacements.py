@@ -127,16 +127,17 @@ class ReplacementOracle:
         return machine.processes.get(job.job) if machine else None
 
     def _check_stopped_job(self, job: Job) -> None:
-        """Compare the real progress of two programs, unless a checkpoint makes their run times incomparable."""
+        """Compare a program's real progress, which is known unless it has resumed, with that of its replacement."""
         state = self._world.state
         if not self._could_serve_item(job) or not (process := self._find_process(job)):
             return
         replacement = state.jobs.get(state.work[job.work].job)
         if replacement is None or replacement.actual != "running":
             self._report(f"{job.job} is stopped, although no replacement runs")
-        elif not (job.resumed or replacement.resumed) and (other := self._find_process(replacement)):
-            lead_ms = (process.total_ms - process.remaining_ms) - (other.total_ms - other.remaining_ms)
-            if lead_ms > MINUTE_MS:
+        elif not job.resumed and self._find_process(replacement):
+            saved_ms = replacement.resumed.run_ms if replacement.resumed else 0
+            replacement_ms = saved_ms + state.now_ms - replacement.started_at_ms
+            if process.total_ms - process.remaining_ms > replacement_ms:
                 self._report(f"{job.job} is stopped, although it is further along than {replacement.job}")
 
     def observe_start(self, job: Job) -> None:

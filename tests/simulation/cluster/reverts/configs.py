@@ -29,7 +29,7 @@ REVERTS = {
         {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER},
     ),
     "obsolete-retry-blocks-training": Revert(
-        Rule.PROGRESS,
+        Rule.RECOVERY,
         training.retry_training_without_its_input,
         {
             "statemachine.work.eligibility.OBSOLETE_ITEM_CHECKS": NEVER,
@@ -41,7 +41,7 @@ REVERTS = {
         },
     ),
     "desktop-blocks-training": Revert(
-        Rule.PROGRESS,
+        Rule.RECOVERY,
         jobs.train_on_gpu_with_desktop,
         {"statemachine.work.eligibility.is_taken_by_other_programs": lambda gpu, sharing, limits: gpu.foreign_bytes},
     ),
@@ -102,6 +102,6 @@ REVERTS = {
         {"ringrift_cluster.monitoring.alerts.progress._find_job_progress": lambda state, job: (job.granted_at_ms, "")},
     ),
     "manual-promotions-stop-training": Revert(
-        Rule.PROGRESS, stops.promote_manually, {f"{CONTROLLERS}.obstacles.MANUAL_PROMOTIONS": NEVER}
+        Rule.RECOVERY, stops.promote_manually, {f"{CONTROLLERS}.obstacles.MANUAL_PROMOTIONS": NEVER}
     ),
 }
