@@ -18,6 +18,8 @@ def lend_libraries(node: Path) -> None:
     """Make the node installed in this directory use the test environment's libraries."""
     env = node / "env"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env], check=True)
+    # A release with other requirements runs pip, which is among the lent libraries and finds them installed.
+    (env / "bin" / "pip").touch()
     (site,) = env.glob("lib/python3*/site-packages")
     (site / "tests.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
     with zipfile.ZipFile(io.BytesIO(wheel.build_wheel_from_running_code().data)) as archive:
