@@ -458,7 +458,7 @@ def test_training_whose_games_are_on_a_dead_node(operator: Operator, is_starting
     else:
         fleet.apply(release)
         operator.run_rounds(15)
-        operator.follow(operator.run(f"why {job.work}"))
+        assert fleet.state.work[job.work].reason_code == "lost_input"  # The pipeline needs no operator.
     operator.train_next_model()
 
 

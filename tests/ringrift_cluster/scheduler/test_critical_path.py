@@ -9,6 +9,7 @@ from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_chec
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
+from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.origins import Purpose
@@ -22,6 +23,7 @@ from statemachine.settings import Controller
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, Input
 from tests.support.fleet import Fleet
+from tests.support.state_machine import change_setting
 
 KEY = "connect4_2p"
 
@@ -158,9 +160,15 @@ def test_matches_that_cannot_change_a_verdict_any_more_end_with_it() -> None:
 
 @pytest.mark.parametrize("step", ["validation", "gauntlet"])
 def test_a_verdict_does_not_wait_for_a_machine_that_has_fallen_silent(step: str) -> None:
+    """Even without the replacement of jobs, another item plays the games."""
     fleet = one_config(peers=4)
+    for key, config in fleet.state.configs().items():
+        fleet.apply(change_setting(f"config/{key}", replace(config, replace_jobs=False)))
     matches = until_tested(fleet, step)
     silent = matches[0].peer
+    other_node = next(name for name in fleet.names if name != silent)
+    fleet.apply(*(AddHolder(digest, other_node) for digest in fleet.state.models))
+    fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in matches))  # Unstarted jobs would be revoked.
     for _ in range(4):
         fleet.apply(RecordHeartbeats(tuple(Beat(name, 1) for name in fleet.names if name != silent)), step_ms=2_000)
     assert fleet.state.peers[silent].status == "suspect"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from statemachine.cluster.reliability import describe_node_status
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.jobs import StopJob
@@ -292,7 +293,8 @@ def test_a_join_ends_a_disconnection_and_outdates_its_report() -> None:
     report = ReportPeerConnection("a", 1, disconnected=True)
     cluster = given(join_node("a"), report)
     cluster.advance_time(20_000, beating=["a"])
-    assert cluster.state.peers["a"].disconnected
+    assert describe_node_status(cluster.state.peers["a"]) == "disconnected"
+    cluster.when(add_work("w")).assert_placement_refused(assign_work("w", "a"), "peer_disconnected")
     cluster.apply_steps(join_node("a", incarnation=2))
     cluster.assert_refused(report, Code.STALE_INCARNATION, "'a'")
     assert not cluster.state.peers["a"].disconnected

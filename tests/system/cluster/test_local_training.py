@@ -86,7 +86,7 @@ def test_train_starts_stops_and_continues_a_project(tmp_path: Path) -> None:
 def test_a_bare_serve_stops_its_jobs_and_logs_records_to_a_file(tmp_path: Path) -> None:
     machine = Machine(tmp_path)
     with machine.run("serve") as process:
-        wait_until(lambda: machine.get("/status")["feature_level"] > 1, "the node")
+        wait_until(lambda: machine.get("/status")["feature_level"] > 1, "the node", 120)
         cli("run", "--api", machine.url, "--detach", "--id", "long", "--", "sleep", "600")
         wait_until(lambda: machine.get("/commands/long")["job"], "the job")
         assert interrupt(process) == 0

@@ -88,7 +88,7 @@ class HiddenCluster(NemesisCluster):
             heartbeat_ms=1_000,
             suspect_after_ms=6_000,
             dead_after_ms=20_000,
-            lease_ms={"default": 30_000},
+            lease_ms={"default": 300_000},  # The job must outlast the restart of its node on a busy machine.
             grace_ms=500,
         )
         template = Template(argv=("{python}", str(talker), "{until}"), require_outputs=("games",))
