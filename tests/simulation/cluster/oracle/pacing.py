@@ -54,6 +54,10 @@ class PacingOracle:
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         self._collapsed_models.difference_update(state.index.champions.values())
+        # A new champion ends a collapse, even if the previous champion returns before the next item is queued.
+        for key, champion in list(self._champions_on_duty.items()):
+            if champion != state.index.champions.get(key):
+                del self._champions_on_duty[key]
         match command:
             case ConcludeGauntlet(gauntlet=name):
                 self._champions_on_duty.pop(state.gauntlets[name].spec.config, None)
@@ -69,9 +73,7 @@ class PacingOracle:
     def _check_new_item(self, name: str, key: str) -> None:
         state = self._world.state
         item, champion = state.work[name], self._champions_on_duty.get(key)
-        if champion is None or champion != state.index.champions.get(key):
-            self._champions_on_duty.pop(key, None)
-        elif item.spec.work_type == "selfplay" and find_input(item, "model") != champion:
+        if champion is not None and item.spec.work_type == "selfplay" and find_input(item, "model") != champion:
             self._report(f"{name} does not play with the champion, although {key} has just collapsed")
         files = (state.artifacts[digest] for digest in item.reads if digest in state.artifacts)
         # The untested ancestors of a collapsed model are marked too.
