@@ -90,10 +90,14 @@ class CopiesOracle:
     def _check_placement(self, exposed_files: Iterable[Artifact], places: Sequence[Machine]) -> None:
         world = self._world
         senders = [machine for machine in world.machines.values() if self._can_send_at_once(machine)]
+        # "Nodes do not know which holder is fastest", so a download may come from any holder that accepts connections.
+        slow_machines = (machine for machine in world.machines.values() if machine.link_bytes_per_s)
+        slow_servers = {machine.name for machine in slow_machines if machine.is_reachable and not machine.is_behind_nat}
         stranded_files = [
             file
             for file in exposed_files
             if not any(file.digest in place.disk for place in places)
+            and slow_servers.isdisjoint(file.holders)
             and any(sender.name in file.holders and file.digest in sender.disk.files for sender in senders)
         ]
         pairs = ((file.digest, place.name) for file in stranded_files for place in places if self._accepts(place, file))
