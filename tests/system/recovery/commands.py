@@ -25,6 +25,7 @@ def measure_commands(folder: Path, role: str, fault: str) -> dict[str, float]:
         site.assign_leader()
         submit_at_s = time.time() + SUBMIT_AFTER_S
         with site.lose_victim(fault):
+            # The delay defines the case: the commands arrive before the voter has missed a heartbeat.
             time.sleep(max(submit_at_s - time.time(), 0))
             for item in ITEMS:
                 site.submit_command("command", item)
