@@ -89,6 +89,7 @@ class SyncStatus(Struct, frozen=True):
     """The missing replicas of all artifacts, a page of the replication plan, and this node's progress on its part."""
 
     #: SYNCED if no artifact lacks a replica, SYNCING if one does, LOST if an artifact has no live replica.
+    #: A second copy outside the storage nodes counts as lacking only while a node has room for it.
     state: str
     #: The replicas that are planned for the artifacts of this page.
     missing: list[MissingCopy]

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from executors.engines.learner_parameters import WORKLOADS
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
@@ -26,9 +27,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.gang_members import list_gang_members
 from statemachine.work.replaced_jobs import list_reinstatable_jobs
-
-#: The built-in programs write only to their job directories, so two of them can overlap.
-BUILTIN_PROGRAM_PREFIX = "executors.workloads."
 
 
 def replace_jobs_of_unreliable_nodes(state: State) -> list[Command]:
@@ -50,7 +48,8 @@ def is_replacement_enabled(state: State, item: Work) -> bool:
     template = state.template(item.spec.template)
     if template is None or (template.project and not is_game_module_template(template)):
         return False
-    return any(argument.startswith(BUILTIN_PROGRAM_PREFIX) for argument in template.argv)
+    # The built-in programs write only to their job directories, so two of them can overlap.
+    return any(argument.startswith(f"{WORKLOADS}.") for argument in template.argv)
 
 
 def _plan_replacements(state: State) -> Iterator[Command]:

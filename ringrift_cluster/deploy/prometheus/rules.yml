@@ -33,7 +33,7 @@ groups:
         for: 5m
         labels: {severity: warn}
         annotations:
-          summary: A node is unreachable. Its work items are requeued as their leases expire.
+          summary: A node is unreachable. Its work moves to other nodes, at the latest when its leases expire.
 
       # Work queue
       - alert: RingriftWorkStalled
