@@ -30,6 +30,7 @@ from executors.agent.runtime_state import AgentRuntimeState
 from executors.results.stopped_matches import shorten_retry_after_timeout
 from statemachine import queries
 from statemachine.queries import Assignment
+from statemachine.replica import NO_LEADER_CONTACT
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.settings import Timing
 from statemachine.state import State
@@ -307,12 +308,18 @@ class JobStartLimiter:
             wait_reason = "the node is stopping"
         elif now - self._runtime.last_heartbeat_s > 2 * self._runtime.timing.heartbeat_ms / 1000:
             wait_reason = "no heartbeat has been acknowledged recently"
+        view_reason = self.describe_stale_cluster_view()
+        if view_reason == NO_LEADER_CONTACT:
+            # A returning node gets jobs before its replica has caught up. Releasing them would suspend the node.
+            wait_reason, view_reason = view_reason, ""
+        # The facts are several seconds old, so the current view overrides them.
+        reported_reason = "" if facts.not_ready in (STALE_VIEW, NO_LEADER_CONTACT) else facts.not_ready
         return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),
             new_jobs=resources.driver.count_free_job_slots(),
             pause_reason=wait_reason,
-            refusal_reason=facts.not_ready or self.describe_stale_cluster_view(),
+            refusal_reason=reported_reason or view_reason,
             unsettled_gpus=unsettled,
             no_restart_reason=view.closed_reason,
             closed_gpus=view.drained_gpus | {gpu.uuid for gpu in facts.gpus if gpu.fault},

@@ -32,14 +32,18 @@ def lacks_reliable_copy(state: State, digest: str) -> bool:
     artifact = state.artifacts.get(digest)
     if artifact is None or not state.cluster.supports(JOB_REPLACEMENT):
         return is_artifact_unavailable(state, digest)
-    if any(_can_serve_files(state.peers[name]) for name in artifact.holders if name in state.peers):
+    if any(_can_serve_files(state, name) for name in artifact.holders if name in state.peers):
         return False
-    return not any(_can_serve_files(state.peers[name]) for name, _ in find_object_store_proxy_nodes(state, artifact))
+    return not any(_can_serve_files(state, name) for name, _ in find_object_store_proxy_nodes(state, artifact))
 
 
-def _can_serve_files(peer: Peer) -> bool:
+def _can_serve_files(state: State, node: str) -> bool:
     """A suspect node that answers probes never becomes dead, so a wait for its files would never end."""
-    return is_node_reliable(peer) or (peer.status is PeerStatus.SUSPECT and peer.vouched_at_ms > peer.heard_at_ms)
+    peer = state.peers[node]
+    if peer.status is not PeerStatus.SUSPECT or peer.vouched_at_ms <= peer.heard_at_ms:
+        return is_node_reliable(peer)
+    # The leader repeats its probe within `suspect_after_ms`.
+    return state.now_ms < peer.vouched_at_ms + state.timing.suspect_after_ms + state.timing.heartbeat_ms
 
 
 def lacks_copy_for_promotion(state: State, digest: str) -> bool:

@@ -144,7 +144,7 @@ def _format_change(result: ConfigChanged) -> Iterable[Printable]:
     yield f"changed {view.config}" if result.changed else f"{view.config} is unchanged"
     yield from format_changed_values(result)
     changed_paths = {value.path for value in result.values if value.old != value.new} - set(LIMIT_NAMES.values())
-    if any(not path.startswith(INITIAL) for path in changed_paths):
+    if any(not path.startswith(INITIAL) for path in changed_paths - {"replace_jobs"}):
         yield "work that is queued from now on uses the new values"
     if view.paused:
         yield f"{view.config} is paused; run `ringrift-node resume {view.config}` to continue"

@@ -81,6 +81,8 @@ def _get_job_status(job: Job) -> str:
 
 def _describe_job_cause(job: Job) -> str:
     """Return the job's error, the reason that it was stopped, or the error that last restarted its program."""
+    if job.replaced and job.reason:
+        return job.reason
     if job.error or job.reason:
         return job.error or job.reason
     if job.replaced:

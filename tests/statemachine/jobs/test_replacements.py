@@ -144,11 +144,14 @@ def test_a_replaced_item_gets_a_new_time_to_live() -> None:
     assert cluster.advance_time(9_000).status("w") == "pending"
 
 
-def test_a_suspect_node_that_answers_probes_still_serves_its_files() -> None:
+def test_a_suspect_node_serves_its_files_while_it_answers_probes() -> None:
     cluster = replace_first_job()
     assert lacks_reliable_copy(cluster.state, digest_of("saved"))
     cluster.apply_steps(VouchForPeer("a", 1, "b"))
+    cluster.advance_time(cluster.state.timing.suspect_after_ms)
     assert not lacks_reliable_copy(cluster.state, digest_of("saved"))
+    cluster.advance_time(cluster.state.timing.heartbeat_ms)
+    assert lacks_reliable_copy(cluster.state, digest_of("saved"))
 
 
 def test_no_replacement_is_placed_after_the_node_has_returned() -> None:

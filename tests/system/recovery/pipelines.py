@@ -94,6 +94,8 @@ class Scenario:
             self._may_finish = lambda start: True
             self._wait_for_none(lambda: self._list_incomplete([USER_ITEM]), "the user's job", LIMIT_S)
             self._verify_results()
+            start_failures = self._site.read_table("peers")[self._victim].get("start_failures")
+            assert not start_failures, f"the returned node is avoided: {start_failures}"
         assert len(self._programs.list_starts(item=USER_ITEM)) == 1, "the user's job ran twice"
         return times
 
