@@ -97,16 +97,25 @@ class HealthyFleet(Fleet):
         match = result.match
         elo_a, elo_b = (self._get_elo(participant_model_digest(player)) for player in (match.a, match.b))
         (tally,) = match.tally
-        win_probability = expected_score(elo_a - elo_b, tally.seats_a / (tally.seats_a + tally.seats_b))
+        players = tally.seats_a + tally.seats_b
+        # In each group, a side plays the single seat as often as it plays all the other seats.
+        probabilities = {seats: expected_score(elo_a - elo_b, seats / players) for seats in (1, players - 1)}
         games, groups = result.counts["games"], result.counts["groups"]
         histogram = [0] * len(match.histogram)
-        total_wins = 0
+        seating_games = games // len(probabilities)
+        wins_by_seats = dict.fromkeys(probabilities, 0)
         for _ in range(groups):
-            wins = sum(self._rng.random() < win_probability for _ in range(games // groups))
-            histogram[2 * wins] += 1
-            total_wins += wins
-        tally = replace(tally, wins_a=total_wins, wins_b=games - total_wins)
-        return replace(result, match=replace(match, tally=(tally,), histogram=tuple(histogram)))
+            group_wins = 0
+            for seats, probability in probabilities.items():
+                wins = sum(self._rng.random() < probability for _ in range(seating_games // groups))
+                wins_by_seats[seats] += wins
+                group_wins += wins
+            histogram[2 * group_wins] += 1
+        tallies = tuple(
+            replace(tally, seats_a=seats, seats_b=players - seats, wins_a=wins, wins_b=seating_games - wins)
+            for seats, wins in wins_by_seats.items()
+        )
+        return replace(result, match=replace(match, tally=tallies, histogram=tuple(histogram)))
 
 
 class Simulation:
