@@ -89,6 +89,7 @@ def build_release_plan(commit: str) -> Plan:
         define_check("simulate-cluster", SEEDS=16, FIRST_SEED=seed),
         define_check("simulate-raft", SEEDS=8, FIRST_SEED=seed),
         define_check("simulate-scheduling"),
+        define_check("simulate-generations"),
         define_check("test-fuzz", EXAMPLES=10),
         define_check("test-gpu", require_programs("cc")),
         define_check("test-slow", require_programs("etcd", "sshd")),
