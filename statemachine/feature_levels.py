@@ -338,3 +338,7 @@ SECOND_COPIES_ON_FOLLOWERS = 7
 JOB_REPLACEMENT = 7
 #: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
 DISCONNECTED_VOTERS = 7
+#: After a collapse, training returns to the newest model that a gating match has shown to be sound.
+SOUND_MODELS = 7
+#: Each config stores how the strength of its models changes, as measured against a retained reference model.
+STRENGTH_TRENDS = 7

@@ -143,7 +143,7 @@ class ReasonCode(TextEnum):
     CANCELLED = "cancelled"
     #: The opponent of the gating test failed to play against itself.
     CALIBRATION_FAILED = "calibration_failed"
-    #: The candidate scored at least three standard errors below a model that is as strong as its opponent.
+    #: The candidate is significantly more than 100 Elo weaker than its opponent.
     CLEAR_LOSS = "clear_loss"
 
 

@@ -19,6 +19,8 @@ from statemachine.commands.searches import StartOptionSearch
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import TRAINING_LINES
 from statemachine.models import registry as model_registry
+from statemachine.models.collapses import find_sound_model
+from statemachine.models.gate_role import uses_untested_models
 from statemachine.models.training_line import list_steps_with_state
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.plans import PlanStatus
@@ -191,6 +193,7 @@ def _iter_recent_models(state: State) -> Iterator[tuple[str, str]]:
         # A new champion is tested against the previous one, and rolled back if it loses.
         for digest in queries.champion_history(state, config)[1:2]:
             yield digest, f"previous champion of {config}"
+    yield from _iter_tested_models(state)
 
 
 def _iter_irreplaceable_files(state: State) -> Iterator[tuple[str, str]]:
@@ -233,6 +236,13 @@ def _iter_fallback_needs(state: State) -> Iterator[Need]:
         models |= training_needs.collect_models_of_training_states(state, config)
     for digest in sorted(models):
         yield Need(digest, NeedCode.FALLBACK, "model from which training can continue")
+    yield from (Need(digest, NeedCode.FALLBACK, role) for digest, role in _iter_tested_models(state))
+
+
+def _iter_tested_models(state: State) -> Iterator[tuple[str, str]]:
+    for key, config in state.configs().items():
+        if uses_untested_models(config) and (sound := find_sound_model(state, key)):
+            yield sound.model, f"newest sound model of {key}"
 
 
 def models_in_running_match_plans(state: State) -> frozenset[str]:

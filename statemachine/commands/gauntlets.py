@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, REASON_CODES, REPEATABLE_GATING
+from statemachine.feature_levels import BASE_LEVEL, REASON_CODES, REPEATABLE_GATING, SOUND_MODELS
 from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, ReasonCode, Scope, Short
 
 
@@ -63,6 +63,16 @@ class ConcludeGauntlet2(ConcludeGauntlet, frozen=True, tag="gauntlet.conclude.2"
     feature = None
 
     code: ReasonCode = ReasonCode.OTHER
+
+
+class ConcludeGauntlet3(ConcludeGauntlet2, frozen=True, tag="gauntlet.conclude.3"):
+    """Version 3 of ConcludeGauntlet, which can state that a collapse of the candidate has not been ruled out."""
+
+    required_level = SOUND_MODELS
+    required_scope = Scope.ADMIN
+    feature = None
+
+    is_sound: bool = True
 
 
 class ResumeGauntlet(BaseCommand, frozen=True, tag="gauntlet.resume"):

@@ -15,7 +15,13 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine import stored_texts
-from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2, ResumeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import (
+    ConcludeGauntlet,
+    ConcludeGauntlet2,
+    ConcludeGauntlet3,
+    ResumeGauntlet,
+    StartGauntlet,
+)
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.conditions import record_gauntlet_conditions
@@ -117,6 +123,7 @@ def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int =
 
 @handles(ConcludeGauntlet)
 @handles(ConcludeGauntlet2)
+@handles(ConcludeGauntlet3)
 def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     gauntlet = txn.gauntlets.require(cmd.gauntlet)
     if cmd.verdict not in VERDICTS:
@@ -155,7 +162,8 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     elif _is_played_against_champion(txn.state, gauntlet):
         _apply_verdict_to_candidate(txn, gauntlet, verdict, cmd.evidence)
         if verdict not in UNDECIDED and get_test_origin(gauntlet).purpose is Purpose.GATING:
-            _start_or_end_collapse(txn, txn.gauntlets.require(cmd.gauntlet))
+            is_sound = not isinstance(cmd, ConcludeGauntlet3) or cmd.is_sound
+            _start_or_end_collapse(txn, txn.gauntlets.require(cmd.gauntlet), is_sound=is_sound)
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
 
@@ -184,10 +192,12 @@ def _apply_verdict_to_candidate(txn: Txn, gauntlet: Gauntlet, verdict: GauntletS
             reject_candidate(txn, spec.candidate, replace(evidence, note=score))
 
 
-def _start_or_end_collapse(txn: Txn, gauntlet: Gauntlet) -> None:
+def _start_or_end_collapse(txn: Txn, gauntlet: Gauntlet, *, is_sound: bool) -> None:
     spec = gauntlet.spec
     if gauntlet.reason_code is not ReasonCode.CLEAR_LOSS:
-        collapses.end_collapse_before(txn, spec.candidate)
+        if is_sound:
+            collapses.end_collapse_before(txn, spec.candidate)
+            collapses.record_sound_model(txn, spec.config, spec.candidate)
         return
     won, drawn, lost = wins_draws_losses(gauntlet.tally)
     reason = f"the model won {won}, drew {drawn} and lost {lost} games against the champion"

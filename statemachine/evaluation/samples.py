@@ -43,12 +43,11 @@ class ScoreSample(Struct, frozen=True):
         """The mean score, or 0.5 if the sample is empty."""
         return sum(share * count for share, count in self.scores) / self.count if self.count else 0.5
 
-    @property
-    def is_clear_loss(self) -> bool:
-        """Whether the mean score is three standard errors below that of an equally strong side."""
+    def is_clearly_below(self, elo: float) -> bool:
+        """Return whether the mean score is three standard errors below that of a side that is `elo` points stronger."""
         if not self.count:
             return False
-        expected = self.expected_score(0.0)
+        expected = self.expected_score(elo)
         # The variance is taken around the expected score, because a side that loses every game has no variance.
         variance = sum(count * (share - expected) ** 2 for share, count in self.scores) / self.count
         return bool(expected - self.mean > CLEAR_LOSS_STANDARD_ERRORS * (variance / self.count + self.doubt) ** 0.5)

@@ -1,11 +1,13 @@
 """Contains a collapse of training, in a config that trains or plays with models that have not passed the gate.
 
-A model has collapsed if it fails its baseline check, or clearly loses against the champion. Then:
+A model has collapsed if it fails its baseline check, or is much weaker than the champion. Then:
 
-- Self-play returns to the champion, until a later model has finished a gating match without a clear loss.
+- Self-play returns to the champion, until a later model is tested as sound.
 - Training no longer reads the games of that model and of its descendants. After a clear loss, the same holds for its
   untested ancestors, because the collapse can have begun with any of them.
-- A trainer without state returns to the champion. A state is never rewound.
+- A trainer without state returns to the newest sound model, or else to the champion. A state is never rewound.
+
+Soundness is measured against the champion, so a series of small losses cannot lower the standard.
 """
 
 from __future__ import annotations
@@ -14,12 +16,13 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
+from statemachine.feature_levels import SOUND_MODELS
 from statemachine.models import training_line
-from statemachine.models.gate_role import has_played_gating_games
+from statemachine.models.gate_role import has_played_gating_games, uses_untested_models
 from statemachine.models.networks import iter_model_and_ancestors
 from statemachine.models.rejections import reject_candidate, was_skipped
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.schema.training_lines import Collapse
+from statemachine.schema.training_lines import Collapse, SoundModel
 from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.types import Evidence
@@ -27,13 +30,15 @@ from statemachine.work.window import has_collapsed
 
 #: Maximum length of a stored reason.
 MAX_REASON = 256
+#: A model can play well and still be unfit for training. After this many returns to it, training uses the champion.
+MAX_RETURNS = 2
 
 
 def record_collapse(txn: Txn, digest: str, champion: str, reason: str, *, has_played: bool) -> None:
     """Contain a bad model, if training or self-play can have used it. `has_played` is true after a lost match."""
     model = txn.models.require(digest)
     key, config = model.config, txn.state.config(model.config)
-    if config is None or not (config.training.is_independent or config.selfplay.played_by == "newest"):
+    if config is None or not uses_untested_models(config):
         return
     newer_models = training_line.list_models_after(txn.state, key, champion)
     if model not in newer_models:
@@ -46,12 +51,43 @@ def record_collapse(txn: Txn, digest: str, champion: str, reason: str, *, has_pl
     _discard_untrained_games(txn, key, {digest for digest in digests if not has_collapsed(txn.state, digest)})
     for suspect_digest in digests:
         txn.derivations.change(suspect_digest, collapsed=True)
-    if training_line.return_to_champion(txn, key, champion):
+    if _return_to_sound_model(txn, key, champion):
         evidence = Evidence(kind="line", note=f"not tested, because its ancestor g{model.generation} has collapsed")
         for descendant in descendants:
             reject_candidate(txn, descendant.digest, evidence)
     txn.training_lines.change(key, collapse=Collapse(digest, reason[:MAX_REASON], txn.now_ms))
     txn.emit("TrainingCollapsed", digest, config=key, generation=str(model.generation), reason=reason[:MAX_REASON])
+
+
+def find_sound_model(state: State, key: str) -> SoundModel | None:
+    """Return the newest sound model of a config's current line, if that model is newer than the champion."""
+    row = state.training_lines.get(key)
+    if row is None or not row.sound or has_collapsed(state, row.sound.model):
+        return None
+    return row.sound if _follows_champion(state, key, row.sound.model) else None
+
+
+def _follows_champion(state: State, key: str, digest: str) -> bool:
+    newer_models = training_line.list_models_after(state, key, state.index.champions.get(key, ""))
+    return any(model.digest == digest for model in newer_models)
+
+
+def record_sound_model(txn: Txn, key: str, digest: str) -> None:
+    """Remember a model whose gating match showed no large loss, unless a newer model is known to be sound."""
+    if not txn.cluster.supports(SOUND_MODELS) or not _follows_champion(txn.state, key, digest):
+        return
+    previous = find_sound_model(txn.state, key)
+    if previous is None or txn.models.require(previous.model).seq < txn.models.require(digest).seq:
+        txn.training_lines.change(key, sound=SoundModel(digest))
+
+
+def _return_to_sound_model(txn: Txn, key: str, champion: str) -> bool:
+    """Drop the models that may be damaged from a config's line. Return False if its trainer has a state."""
+    sound = find_sound_model(txn.state, key)
+    if sound is None or sound.returns >= MAX_RETURNS or sound.model not in txn.artifacts.rows:
+        return training_line.return_to_model(txn, key, champion)
+    txn.training_lines.change(key, sound=replace(sound, returns=sound.returns + 1))
+    return training_line.return_to_model(txn, key, sound.model)
 
 
 def _discard_untrained_games(txn: Txn, key: str, players: set[str]) -> None:
@@ -85,7 +121,7 @@ def _list_untested_ancestors(state: State, model: Model, newer_models: list[Mode
 
 
 def end_collapse_before(txn: Txn, digest: str) -> None:
-    """Let the newest model play again, because this model has finished a gating match without a clear loss."""
+    """Let the newest model play again, because this model was tested as sound."""
     model = txn.models.require(digest)
     row = txn.training_lines.get(model.config)
     if row is not None and row.collapse is not None and model.seq >= txn.models.require(row.collapse.model).seq:

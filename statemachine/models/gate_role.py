@@ -13,6 +13,11 @@ def is_selfplay_limited_to_champion(state: State, key: str, config: GameConfig) 
     return config.selfplay.played_by == "champion" or (row is not None and row.collapse is not None)
 
 
+def uses_untested_models(config: GameConfig) -> bool:
+    """Return whether training or self-play can use a model before its gating match has ended."""
+    return config.training.is_independent or config.selfplay.played_by == "newest"
+
+
 def has_played_gating_games(state: State, digest: str) -> bool:
     return any(state.gauntlets[name].tally for name in state.index.tests.get(digest, ()))
 

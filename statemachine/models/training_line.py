@@ -8,7 +8,7 @@ Only these events change a config's line:
     a branch starts or restarts                the branch's line starts with the models that the branch inherits
     an imported model or a branch is promoted  a new line starts with that model, and the previous line is kept
     one of those promotions is rolled back     the previous line becomes the current line again
-    a model of the line collapses              a trainer without state returns to the champion; see `collapses`
+    a model of the line collapses              a trainer without state returns to a sound model; see `collapses`
     files are recovered after a restore        the pipeline's models and states regain their places
 
 A trainer with state ignores all other verdicts, because for some engines the state is the network itself. A trainer
@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.earlier_levels import training_lines as earlier_lines
-from statemachine.feature_levels import TRAINING_LINES
+from statemachine.feature_levels import SOUND_MODELS, TRAINING_LINES
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.lineage import get_training_state_digest
@@ -51,7 +51,8 @@ from statemachine.work.availability import is_artifact_unavailable
 
 #: Maximum number of lines of one config. Each replaced line retains one training state.
 MAX_LINES = 8
-#: Maximum number of steps of one line. The default retention keeps the files of about 30 steps.
+#: Maximum number of steps of one line, besides those to which training can return. The default retention keeps the
+#: files of about 30 steps.
 MAX_STEPS = 200
 #: The reason for rejecting a candidate that could otherwise bring back a line that its config has left.
 OFF_LINE = Evidence(
@@ -305,12 +306,12 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
         _drop_descendants(txn, key, replaced, champion)
 
 
-def return_to_champion(txn: Txn, key: str, champion: str) -> bool:
-    """Drop the models after the champion from a config's line. Return False if its trainer has a state."""
+def return_to_model(txn: Txn, key: str, digest: str) -> bool:
+    """Drop the models after this model from a config's line. Return False if its trainer has a state."""
     if _trains_with_state(txn.state, key):
         return False
     line, *replaced_lines = _get_stored_lines(txn.state, key)
-    newer_digests = {model.digest for model in list_models_after(txn.state, key, champion)}
+    newer_digests = {model.digest for model in list_models_after(txn.state, key, digest)}
     # The first step stays, because it identifies the line.
     steps = (step for step in line[:-1] if step.model not in newer_digests)
     _store_lines(txn, key, ((*steps, line[-1]), *replaced_lines))
@@ -499,15 +500,24 @@ def _store_lines(txn: Txn, key: str, lines: Sequence[Line], *, changed_seq: int 
     if not lines:
         return
     row = txn.training_lines.get(key) or TrainingLines(key, ())
-    pruned_lines = tuple(_prune_line(txn.state, line) for line in lines[:MAX_LINES])
+    return_models = _collect_models_to_return_to(txn.state, row)
+    pruned_lines = tuple(_prune_line(txn.state, line, return_models) for line in lines[:MAX_LINES])
     changed_seq = row.changed_seq if changed_seq is None else changed_seq
     txn.training_lines.put(key, replace(row, lines=pruned_lines, changed_seq=changed_seq))
 
 
-def _prune_line(state: State, line: Line) -> Line:
+def _collect_models_to_return_to(state: State, row: TrainingLines) -> set[str]:
+    """Return the models that stay in a line of any length. With slow progress, they can be far behind the head."""
+    if not state.cluster.supports(SOUND_MODELS):
+        return set()
+    return {state.index.champions.get(row.config, ""), row.sound.model if row.sound else ""}
+
+
+def _prune_line(state: State, line: Line, return_models: set[str]) -> Line:
     """Drop the steps whose files have been deleted. The newest step shows whether the line has a state."""
     if len(line) <= 2:
         return line
     newest, *middle, first = line
     needed_steps = [step for step in middle if step.model in state.artifacts or step.state in state.artifacts]
-    return (newest, *needed_steps[: MAX_STEPS - 2], first)
+    old_steps = {step.model: step for step in needed_steps[MAX_STEPS - 2 :] if step.model in return_models}
+    return (newest, *needed_steps[: MAX_STEPS - 2], *old_steps.values(), first)

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import SOUND_MODELS
+from statemachine.versioned_structs import SinceLevel
 
 
 class LineStep(Struct, frozen=True, gc=False):
@@ -28,11 +33,19 @@ class RestoredLine(Struct, frozen=True, gc=False):
 
 
 class Collapse(Struct, frozen=True, gc=False):
-    """A model of the line that cannot play, or has clearly lost against the champion."""
+    """A model of the line that cannot play, or is much weaker than the champion."""
 
     model: str
     reason: str
     at_ms: int
+
+
+class SoundModel(Struct, frozen=True, gc=False):
+    """A model of the line whose gating test showed no large loss."""
+
+    model: str
+    #: Number of collapses after which training has returned to the model.
+    returns: int = 0
 
 
 class TrainingLines(Struct, frozen=True, gc=False):
@@ -47,5 +60,7 @@ class TrainingLines(Struct, frozen=True, gc=False):
     lines_by_champion: dict[str, str] = {}
     #: None if the cluster has not been restored since the config got its first line.
     restored: RestoredLine | None = None
-    #: The latest collapse, until a later model finishes a gating test without a clear loss, or the champion changes.
+    #: The latest collapse, until a later model is tested as sound, or the champion changes.
     collapse: Collapse | None = None
+    #: The newest model that was tested as sound.
+    sound: Annotated[SoundModel | UnsetType, SinceLevel(SOUND_MODELS)] = UNSET

@@ -44,7 +44,7 @@ from statemachine.commands.configs import (
     ResizeConfig,
     ResumeConfig,
 )
-from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet3, ResumeGauntlet, StartGauntlet
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
@@ -146,6 +146,7 @@ from statemachine.feature_levels import (
     ORIGINS,
     OUTPUT_UPLOADS,
     SEARCH_OPTIMA,
+    SOUND_MODELS,
     SPEED_MEASUREMENT,
     TEST_CONDITIONS,
 )
@@ -723,6 +724,12 @@ def _independent_stages(state: State, rng: random.Random) -> Iterator[Command]:
         yield SkipCandidate(model.config, model.digest)
 
 
+def _uncertain_losses(state: State, rng: random.Random) -> Iterator[Command]:
+    if state.cluster.supports(SOUND_MODELS):
+        name = rng.choice([*state.gauntlets, "unknown"])
+        yield ConcludeGauntlet3(name, "inconclusive", Evidence("gauntlet"), is_sound=False)
+
+
 def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(ORIGINS):
         return
@@ -765,6 +772,7 @@ LEVEL_4_MAKERS = (
     _resumptions,
     _row_origins,
     _reviews,
+    _uncertain_losses,
     _windows,
     generate_command_runs,
     gang_commands,

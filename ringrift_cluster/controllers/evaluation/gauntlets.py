@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ringrift_cluster.controllers.evaluation import calibration, concurrency, openings
 from ringrift_cluster.controllers.evaluation.failed_evaluations import (
@@ -20,6 +20,7 @@ from ringrift_cluster.controllers.evaluation.failed_evaluations import (
     select_failures_of_test,
     was_cancelled_as_unneeded,
 )
+from ringrift_cluster.controllers.evaluation.large_losses import MAX_CONFIRMATION_GAMES, LossSize, judge_loss_size
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_test_items,
@@ -35,15 +36,18 @@ from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
 from statemachine.commands import Command
-from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet3, StartGauntlet
+from statemachine.commands.origins import Purpose
 from statemachine.commands.reviews import RecheckVerdict
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.equal_time import EQUAL_TIME, is_equal_time_test
 from statemachine.evaluation.verdicts import compute_gauntlet_verdict
-from statemachine.feature_levels import STRICT_DEPENDENCIES
+from statemachine.feature_levels import SOUND_MODELS, STRICT_DEPENDENCIES
+from statemachine.models.gate_role import uses_untested_models
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
+from statemachine.origins import get_test_origin
 from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
@@ -102,22 +106,38 @@ def _conclude_or_continue(
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     name = test.spec.gauntlet
     evidence = sprt_result.to_verdict_evidence(name)
-    if sprt_result.verdict and check.may_conclude:
-        verdict = ConcludeGauntlet(name, sprt_result.verdict, evidence)
-        is_rejected = sprt_result.verdict == GauntletStatus.REJECTED
-        if is_rejected and sprt.build_gauntlet_score_sample(test, calibration_sample).is_clear_loss:
-            return [add_reason_code(state.cluster, verdict, ReasonCode.CLEAR_LOSS)]
-        return [verdict]
+    is_book_exhausted = is_book_of_gauntlet_exhausted(state, config, test)
+    has_games_left = sprt_result.games < min(test.spec.cap_games, MAX_CONFIRMATION_GAMES)
+    can_play_on = has_games_left and not is_book_exhausted and _can_reveal_collapse(state, config, test)
+    loss = judge_loss_size(sprt.build_gauntlet_score_sample(test, calibration_sample), can_play_on=can_play_on)
+    is_rejected = sprt_result.verdict == GauntletStatus.REJECTED
+    needs_confirmation = is_rejected and loss is LossSize.UNCERTAIN and can_play_on
+    if sprt_result.verdict and check.may_conclude and not needs_confirmation:
+        code = ReasonCode.CLEAR_LOSS if is_rejected and loss is LossSize.LARGE else ReasonCode.OTHER
+        return [_add_findings(state, ConcludeGauntlet(name, sprt_result.verdict, evidence), code, loss)]
     if check.unresolved_doubt:
-        return [ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=check.unresolved_doubt))]
-    if is_book_of_gauntlet_exhausted(state, config, test):
+        conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=check.unresolved_doubt))
+        return [_add_findings(state, conclusion, ReasonCode.OTHER, loss)]
+    if is_book_exhausted:
         note = openings.describe_exhausted_book(state, name, sprt_result.games)
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))
-        return [add_reason_code(state.cluster, conclusion, ReasonCode.BOOK_EXHAUSTED)]
+        return [_add_findings(state, conclusion, ReasonCode.BOOK_EXHAUSTED, loss)]
     if not check.may_queue:
         return []
     cancellations = openings.cancel_items_beyond_end_of_book(state, name)
     return cancellations or _queue_evaluations(state, config, test, urgent=urgent, is_held=not check.may_conclude)
+
+
+def _can_reveal_collapse(state: State, config: GameConfig, test: Gauntlet) -> bool:
+    is_check_of_line = get_test_origin(test).purpose in (Purpose.GATING, Purpose.REGRESSION_CHECK)
+    return is_check_of_line and uses_untested_models(config) and not _describe_player_whose_file_is_lost(state, test)
+
+
+def _add_findings(state: State, conclusion: ConcludeGauntlet, code: ReasonCode, loss: LossSize) -> Command:
+    """Return the version of a conclusion that has the reason code, and says whether the candidate is sound."""
+    if loss is not LossSize.SMALL and state.cluster.supports(SOUND_MODELS):
+        return ConcludeGauntlet3(**asdict(conclusion), code=code, is_sound=False)
+    return conclusion if code is ReasonCode.OTHER else add_reason_code(state.cluster, conclusion, code)
 
 
 def is_book_of_gauntlet_exhausted(state: State, config: GameConfig, test: Gauntlet) -> bool:

@@ -11,7 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.configs import PauseConfigAtLimit, ResizeConfig
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
-from statemachine.commands.gauntlets import ConcludeGauntlet2, ResumeGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3, ResumeGauntlet
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import (
     ReinstateJob,
@@ -111,6 +111,7 @@ def test_every_gated_command_has_a_description() -> None:
         AddWork4,
         CancelWork2,
         ConcludeGauntlet2,
+        ConcludeGauntlet3,
         ResizeConfig,
         SkipCandidate,
         ReportPeerConnection,

@@ -83,4 +83,4 @@ def test_another_unit_starts_a_new_measurement() -> None:
     ],
 )
 def test_a_clear_loss_is_three_standard_errors_below_the_score_of_the_seats(tally, is_clear_loss: bool) -> None:
-    assert build_sample(tally, ()).is_clear_loss is is_clear_loss
+    assert build_sample(tally, ()).is_clearly_below(0) is is_clear_loss

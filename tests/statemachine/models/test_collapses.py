@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import AttributedCommand
+from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3, StartGauntlet
 from statemachine.commands.models import RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Purpose
+from statemachine.feature_levels import SOUND_MODELS
+from statemachine.models import training_line
 from statemachine.models.gate_role import is_gate_required
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import build_pipeline_origin
+from statemachine.settings.cluster import Retention
 from statemachine.types import Evidence, ReasonCode
 from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
@@ -42,13 +47,16 @@ def train_and_play(*names: str, keeps_state: bool = False, pacing: str = "indepe
     return cluster
 
 
-def lose_match(cluster: LineCluster, name: str, code: ReasonCode, origin=GATING, opponent: str = "") -> str:
+def lose_match(
+    cluster: LineCluster, name: str, code: ReasonCode, origin=GATING, opponent: str = "", *, is_sound: bool = True
+) -> str:
     test = f"gate-{cluster.state.cluster.seq}"
     rival = f"{digest_of(opponent) if opponent else cluster.state.index.champions[CONFIG]}@policy-only"
     cluster.request(StartGauntlet(test, CONFIG, digest_of(name), rival), origin)
     cluster.apply_steps(add_work(f"{test}-0", "evaluation", gauntlet=test), assign_work(f"{test}-0", "a"))
     cluster.apply_steps(complete_job(f"{test}-0", counts={}, match=build_pair_result(participant(name), rival, 0, 50)))
-    cluster.apply_steps(ConcludeGauntlet2(test, "rejected", Evidence("gauntlet", test, 100, 50), code=code))
+    conclusion = ConcludeGauntlet2(test, "rejected", Evidence("gauntlet", test, 100, 50), code=code)
+    cluster.apply_steps(conclusion if is_sound else ConcludeGauntlet3(**asdict(conclusion), is_sound=False))
     return test
 
 
@@ -75,7 +83,7 @@ def test_a_clear_loss_discards_the_descendants_and_the_untested_ancestors() -> N
     lose_match(cluster, "g1", ReasonCode.OTHER)
     cluster.apply_steps(SkipCandidate(CONFIG, digest_of("g2")))
     lose_match(cluster, "g3", ReasonCode.CLEAR_LOSS)
-    assert cluster.head() == ("g0", "")
+    assert cluster.head() == ("g1", "")
     assert cluster.status("g4") == "rejected"
     assert list_players_in_window(cluster) == ["g0", "g1"]
     assert cluster.events("TrainingCollapsed") == [digest_of("g3")]
@@ -235,3 +243,52 @@ def test_a_model_that_cannot_play_is_a_collapse_before_any_games(pacing: str) ->
     cluster.apply_steps(RefuseModel(CONFIG, digest_of("g1"), "the model cannot play"))
     assert cluster.head() == ("g0", "")
     assert has_alert(cluster) is (pacing == "independent")
+
+
+@pytest.mark.parametrize(("level", "heads"), [(SOUND_MODELS, ["g2", "g2", "g0"]), (SOUND_MODELS - 1, ["g0"] * 3)])
+def test_training_returns_to_the_newest_sound_model_twice_and_then_to_the_champion(level: int, heads) -> None:
+    cluster = LineCluster(keeps_state=False, pacing="independent", level=level)
+    cluster.train("g1", "g2")
+    lose_match(cluster, "g2", ReasonCode.OTHER)
+    lose_match(cluster, "g1", ReasonCode.OTHER)
+    for name, head in zip(("g3", "g4", "g5"), heads, strict=True):
+        cluster.train(name)
+        lose_match(cluster, name, ReasonCode.CLEAR_LOSS)
+        assert cluster.head() == (head, "")
+
+
+def test_an_uncertain_loss_neither_starts_nor_ends_a_collapse() -> None:
+    cluster = train_and_play("g1", "g2", "g3")
+    lose_match(cluster, "g1", ReasonCode.OTHER)
+    lose_match(cluster, "g2", ReasonCode.OTHER, is_sound=False)
+    assert (cluster.head(), has_alert(cluster)) == (("g3", ""), False)
+    lose_match(cluster, "g3", ReasonCode.CLEAR_LOSS)
+    assert cluster.head() == ("g1", "")
+    cluster.train("g4")
+    lose_match(cluster, "g4", ReasonCode.OTHER, is_sound=False)
+    assert has_alert(cluster)
+
+
+@pytest.mark.parametrize(("case", "head"), [("collapsed", "g0"), ("deleted", "g0"), ("overtaken", "g3")])
+def test_training_returns_to_the_champion_if_the_sound_model_is_unusable(case: str, head: str) -> None:
+    cluster = train_and_play("g1", "g2", "g3", "g4")
+    lose_match(cluster, "g2", ReasonCode.OTHER)
+    if case == "deleted":
+        cluster.apply_steps(ForgetArtifact(digest_of("g2"), "removed"))
+    if case == "overtaken":
+        cluster.promote("g3")
+    lose_match(cluster, "g2" if case == "collapsed" else "g4", ReasonCode.CLEAR_LOSS)
+    assert cluster.head() == (head, "")
+
+
+def test_the_sound_model_outlasts_retention_and_the_length_limit_of_the_line(monkeypatch) -> None:
+    monkeypatch.setattr(training_line, "MAX_STEPS", 3)
+    cluster = train_and_play()
+    cluster.apply_steps(change_setting("retention", Retention(rejected_models=0)))
+    for name in ("g1", "g2"):
+        cluster.train(name)
+        lose_match(cluster, name, ReasonCode.OTHER)
+    cluster.train("g3", "g4", "g5")
+    assert dict(find_expired_artifacts(cluster.state)).keys() & cluster.state.models.keys() == {digest_of("g1")}
+    lose_match(cluster, "g5", ReasonCode.CLEAR_LOSS)
+    assert cluster.head() == ("g2", "")
