@@ -336,6 +336,8 @@ SPARE_GAMES = 7
 SECOND_COPIES_ON_FOLLOWERS = 7
 #: A job on an unreliable node can be revoked before it starts, and a job of the pipeline can get a replacement.
 JOB_REPLACEMENT = 7
+#: The state records the sizes with which a config's programs work and fail, and the capacity of its trainer.
+PROGRAM_LIMITS = 7
 #: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
 DISCONNECTED_VOTERS = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.

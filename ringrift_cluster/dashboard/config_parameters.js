@@ -8,10 +8,11 @@ import { capitalize, join, pluralize, shortenDigests } from "./text.js";
 const STAGE_TITLES = { selfplay: "Self-play", training: "Training", gate: "Gating", initial: "First model" };
 
 /** Return the value that is in effect, and a note on where it comes from. */
-function describeValue({ text, scheduled_text: scheduled, automatic_text: automatic, first_model_text: firstModel, is_fixed: isFixed, is_overridden: isSet }) {
+function describeValue({ text, scheduled_text: scheduled, automatic_text: automatic, limit_text: limit, first_model_text: firstModel, is_fixed: isFixed, is_overridden: isSet }) {
   if (scheduled !== null) return [scheduled, "scheduled"];
   if (isFixed && firstModel === null) return [text, "for new networks"];
   if (firstModel !== null && firstModel !== text) return [firstModel, `${text} for new networks`];
+  if (limit) return [automatic ?? text, limit];
   if (automatic !== null) return [automatic, "automatic"];
   return [text, isSet && "set"];
 }

@@ -9,6 +9,7 @@ from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_mean_games_per_job,
     fills_cluster,
@@ -17,11 +18,13 @@ from ringrift_cluster.controllers.training.selfplay_limits import (
 from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine import queries
 from statemachine.accounting.durations import get_selfplay_fixed_ms
 from statemachine.accounting.pause_limits import has_trained_last_generation
+from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.schema.figures import Totals
@@ -79,6 +82,8 @@ class BottleneckFinder:
         if stage == "selfplay" and obstacle.is_fault:
             return None  # The config's activity shows this obstacle, for which there is no kind of bottleneck.
         limit = _describe_waiting_training(state, obstacle) if stage != "selfplay" else None
+        if limit is None and (failure := find_training_failure(state, key, config)):
+            limit = _describe_waiting_training(state, failure)
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:
@@ -174,9 +179,12 @@ def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit 
 
 
 def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:
-    window_games = count_window_games(config, totals_with_shared_games(state, key) or Totals(key))
+    window_games = count_window_games(state, key, config, totals_with_shared_games(state, key) or Totals(key))
     if window_games >= config.training.games_between:
         return None
+    if config.training.is_automatic("window_games") or window_games < config.training.window_games:
+        summary = f"training, which can read {window_games} of {config.training.games_between} new games"
+        return BottleneckKind.TRAINING, summary, describe_size_limits(state, key, config)[WINDOW_PATH]
     summary = f"its fixed window_games, so training reads {window_games} of {config.training.games_between} new games"
     return BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, ("window_games",))
 
@@ -211,6 +219,10 @@ def _describe_training(state: State, key: str, config: GameConfig, idle_text: st
         summary = f"training, with {idle_text}"
     else:
         return None
+    for size, path in ((WINDOW_GAMES, WINDOW_PATH), (STEPS, STEPS_PATH)):
+        if find_size_limit(state, key, size):
+            reason = describe_size_limits(state, key, config)[path]
+            return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
     uses_gpus = state.resource_needs(config.training.stage).gpus > 0
     faster_training = "train on several GPUs" if uses_gpus else "make training faster"
     advice = f"{faster_training}, or spend the spare machines on better games, with a deeper search or a larger network"

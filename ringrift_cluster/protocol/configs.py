@@ -88,6 +88,8 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     allowed_values: str = ""
     #: For a field that the cluster itself reads, its meaning. Otherwise empty.
     field_meaning: str = ""
+    #: For a size that the config's programs cannot exceed, the limit and its reason. Otherwise empty.
+    limit_text: str = ""
 
 
 class NetworkView(Struct, frozen=True):

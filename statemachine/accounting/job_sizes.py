@@ -11,6 +11,7 @@ from statemachine.accounting.durations import (
     estimate_duration,
     get_selfplay_fixed_ms,
 )
+from statemachine.accounting.program_limits import limit_job_games
 from statemachine.schema.timings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -44,11 +45,11 @@ def count_regular_job_games(state: State, key: str, estimate: DurationEstimate, 
     """Return the number of games of a job that is no probe. If `job_ms` is 0, that is the config's own number."""
     config = state.stored_configs[key]
     if not job_ms:
-        return config.selfplay.games_per_job
+        return limit_job_games(state, key, config.selfplay.games_per_job)
     max_games = min(count_games_allowed_by_age(state, key), max(MAX_JOB_GAMES, config.training.games_between))
     if not config.training.is_automatic("games_between"):
         max_games = min(max_games, config.training.games_between)
-    return min(estimate.estimate_size(job_ms), max_games)
+    return limit_job_games(state, key, min(estimate.estimate_size(job_ms), max_games))
 
 
 def choose_job_games(state: State, key: str, config: GameConfig, device: str, item_seq: int) -> int:

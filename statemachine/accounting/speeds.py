@@ -17,6 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.accounting import job_sizes
+from statemachine.accounting.program_limits import limit_job_games
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed, speed_key
@@ -86,7 +87,8 @@ def choose_games_per_job(txn: Txn, item: Work, device: str, sharers: int) -> int
         return DEFAULT_GAMES
     selfplay = config.selfplay
     if config.training.is_independent and spec.work_type == "selfplay":
-        return job_sizes.choose_job_games(txn.state, spec.config, config, device, item.seq)
+        games = job_sizes.choose_job_games(txn.state, spec.config, config, device, item.seq)
+        return limit_job_games(txn.state, spec.config, games)  # The limit also applies to a probe.
     if not selfplay.job_ms:
         return selfplay.games_per_job
     shared_speed = txn.speeds.get(speed_key(spec.work_type, spec.config, device, sharers))

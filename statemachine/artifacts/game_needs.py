@@ -76,7 +76,7 @@ def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
 def _count_retained_games(state: State, key: str, config: GameConfig) -> int:
     """Return the number of games in `window_multiple` training windows of a config."""
     totals = totals_with_shared_games(state, key) or Totals(key)
-    return count_games_to_retain(config, totals, state.retention.window_multiple)
+    return count_games_to_retain(state, key, config, totals)
 
 
 def _iter_newest_game_files(state: State, files: Iterable[GamesEntry], limit: int) -> Iterator[str]:

@@ -37,6 +37,7 @@ from statemachine.jobs import (
     replacements,
     results,
     retries,
+    size_results,
     start_failures,
     timings,
 )
@@ -262,6 +263,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         result_copies.register_uploaded_copies(txn, finished_job, job.output_upload)
     if cmd.outputs:
         training_line.record_training_result(txn, work, finished_job)
+    size_results.record_success(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
     artifact_registry.mark_imports_as_trained(txn, work)
     timings.record_job_timing(txn, work, finished_job)

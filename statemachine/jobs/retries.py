@@ -9,7 +9,7 @@ from statemachine import stored_texts
 from statemachine.accounting import spending, usage
 from statemachine.evaluation import reviews
 from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS, KILLED_SHIMS, SHARED_MEMORY_FAILURES
-from statemachine.jobs import checkpoint_fallback
+from statemachine.jobs import checkpoint_fallback, size_results
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.txn import Txn
@@ -99,6 +99,8 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
         failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=work.grants, reason=reason)
     if failure_reason:
         _fail_permanently(txn, work, failure_reason)
+    size_results.record_failure(txn, ended_job, error_class, is_program_error=not is_node_blameless)
+    if failure_reason:
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0

@@ -6,7 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS
+from statemachine.schema.program_limits import ProgramLimits
 from statemachine.versioned_structs import SinceLevel
 
 
@@ -72,6 +73,7 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     rating_time: TimeAccount = TimeAccount()
     #: How long the last generation waited for the second copy of its model and its training state.
     training_upload_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
+    limits: Annotated[ProgramLimits | UnsetType, SinceLevel(PROGRAM_LIMITS)] = UNSET
 
     @property
     def accounts(self) -> tuple[TimeAccount, ...]:

@@ -43,10 +43,13 @@ def all_item_inputs(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Inpu
     return (*build_numbered_game_file_inputs(artifacts, work.window), *work.spec.inputs)
 
 
-def select_training_window(state: State, config: str, games: int, *, only_available: bool = False) -> list[Artifact]:
+def select_training_window(
+    state: State, config: str, games: int, *, only_available: bool = False, max_games: int = 0
+) -> list[Artifact]:
     """Return the newest self-play files of a config that together contain at least `games` games, oldest first.
 
-    If `only_available` is true, include only files that a reliable node can serve.
+    If `only_available` is true, include only files that a reliable node can serve. If `max_games` is set, the
+    files never have more games than that, even if they then have fewer than `games`.
     """
     files: list[Artifact] = []
     total = 0
@@ -57,6 +60,10 @@ def select_training_window(state: State, config: str, games: int, *, only_availa
             usable_by_holders[holders] = not (only_available and lacks_reliable_copy(state, digest))
         if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
             continue
+        if 0 < max_games < count:
+            continue
+        if 0 < max_games < total + count:
+            break
         files.append(state.artifacts[digest])
         total += count
         if total >= games:

@@ -1,17 +1,34 @@
-"""The size of the training window (replay buffer), which grows with the number of games played.
+"""The size of the training window (replay buffer), which grows with the games played while the trainer can read it.
 
 The size is computed with floats, so no transition may depend on it.
 """
 
 from __future__ import annotations
 
+import math
+
+from msgspec.structs import replace
+
+from statemachine.accounting.program_limits import (
+    STEPS,
+    WINDOW_GAMES,
+    apply_size_limit,
+    estimate_memory_capacity,
+    find_size_limit,
+    get_program_limits,
+)
+from statemachine.earlier_levels.memory_capacity import infer_memory_capacity
+from statemachine.feature_levels import PROGRAM_LIMITS
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig, Training
+from statemachine.state import State
 
 #: The growth exponent of the training window (KataGo's `taper-window-exponent`).
 WINDOW_EXPONENT = 0.65
 #: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
 BUCKET_CAPACITY = 4
+#: A window exceeds the trainer's memory by this factor, so that each job shows whether more games fit by now.
+MEMORY_MARGIN = 17 / 16
 
 
 def count_games_of_generation(config: GameConfig, totals: Totals) -> int:
@@ -24,24 +41,54 @@ def count_games_of_largest_generation(config: GameConfig) -> int:
     return max(capacity, config.selfplay.ahead_games) if config.training.is_automatic("ahead_games") else capacity
 
 
-def count_window_games(config: GameConfig, totals: Totals) -> int:
-    """Return how many games the next training job reads. An automatic window holds at least a whole generation."""
+def count_window_games(state: State, key: str, config: GameConfig, totals: Totals) -> int:
+    """Return how many games the next training job reads. An automatic window holds a whole generation if it can."""
     games = compute_window_size_in_games(config.training, totals.champion_game_count)
-    if not config.training.is_automatic("window_games"):
+    if config.training.is_automatic("window_games"):
+        games = max(games, config.training.games_between, count_games_of_generation(config, totals))
+    if capacity := find_memory_capacity(state, key, config):
+        games = min(games, math.ceil(capacity * MEMORY_MARGIN))
+    return apply_size_limit(state, key, WINDOW_GAMES, games)
+
+
+def find_memory_capacity(state: State, key: str, config: GameConfig) -> int | None:
+    return estimate_memory_capacity(get_program_limits(state, key), state.resource_needs(config.training.stage))
+
+
+def count_trainable_games(state: State, key: str, config: GameConfig, steps_per_game: float) -> float:
+    """Return the largest generation that the trainer can read and take steps for, or infinity if no limit is known."""
+    if not state.cluster.supports(PROGRAM_LIMITS):
+        return infer_memory_capacity(state, key, config) or math.inf
+    games = find_memory_capacity(state, key, config) or math.inf
+    if window_limit := find_size_limit(state, key, WINDOW_GAMES):
+        games = min(games, window_limit.size)
+    if steps_per_game and (steps_limit := find_size_limit(state, key, STEPS)):
+        games = min(games, steps_limit.size / steps_per_game)
+    return games
+
+
+def count_games_to_retain(state: State, key: str, config: GameConfig, totals: Totals) -> int:
+    """Return the games of `window_multiple` windows, and at least the games that wait for training."""
+    training, limits = config.training, get_program_limits(state, key)
+    # The result must not fall when a training job takes the waiting games.
+    window_games = count_window_games(state, key, config, replace(totals, games_at_training=totals.games))
+    # A limit of the trainer can be temporary or wrong, but a deletion is final.
+    unlimited_games = compute_window_size_in_games(training, totals.champion_game_count)
+    window_games = max(window_games, training.window_games, min(limits.peak_window_games, unlimited_games))
+    games = state.retention.window_multiple * window_games
+    # A branch with a new network counts all of its parent's games as untrained.
+    unread_games = min(totals.untrained_game_count + limits.games_without_model, totals.games)
+    if not config.selfplay.ahead_games:
+        unread_games = 0  # Nothing stops self-play, so these games would fill the disks.
+    if limits.failed_generations:
+        games += max(unread_games, 0)
+    if not training.is_automatic("window_games"):
         return games
-    return max(games, config.training.games_between, count_games_of_generation(config, totals))
-
-
-def count_games_to_retain(config: GameConfig, totals: Totals, windows: int) -> int:
-    """Return the games of this many windows. The result does not fall when a training job takes the waiting games."""
-    games = compute_window_size_in_games(config.training, totals.champion_game_count)
-    if not config.training.is_automatic("window_games"):
-        return windows * games
-    return max(windows * max(games, config.training.games_between), count_games_of_largest_generation(config))
+    return max(games, unread_games, count_games_of_largest_generation(config))
 
 
 def compute_window_size_in_games(rules: Training, games: int) -> int:
-    """Return how many of the most recent games a training job reads after `games` games have been played.
+    """Return how many of the most recent games the settings ask for after `games` games have been played.
 
     With c = `window_games`, the size is c (1 + b ((n / c)^a - 1) / a); see Wu, "Accelerating self-play learning in Go"
     (2019), appendix C. Older games come from weaker models, but a small window has too few game outcomes to learn from.

@@ -20,12 +20,14 @@ from executors.storage.batches import fetch_small_files
 from executors.storage.fetch import FetchFailed
 from executors.types import MAX_BATCH_FILES
 from statemachine.queries import ResolvedInput, resolve_input
+from statemachine.schema.figures import Totals
 from statemachine.schema.peers import Peer
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
-from statemachine.work.window import trainable_game_files
+from statemachine.work.window import totals_with_shared_games, trainable_game_files
+from statemachine.work.window_size import count_window_games
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +103,8 @@ def list_games_to_prefetch(state: State, name: str, seen_seqs: Mapping[str, int]
     newest_seqs = {}
     for key in list_configs_to_prefetch(state, name):
         seen_seq = newest_seqs[key] = seen_seqs.get(key, 0)
-        remaining_games = state.configs()[key].training.window_games
+        totals = totals_with_shared_games(state, key) or Totals(key)
+        remaining_games = count_window_games(state, key, state.configs()[key], totals)
         for seq, digest, _, game_count, _, _ in trainable_game_files(state, key):
             if seq <= seen_seq or remaining_games <= 0:
                 break

@@ -32,7 +32,9 @@ def format_automatic_sizes(state: State, key: str, config: GameConfig) -> dict[s
     texts = ConfigParameters(state, config).texts | {
         STOCK: "all free slots" if config.selfplay.stock else "0",
         GAMES_PER_JOB: str(round(compute_mean_games_per_job(state).get(key, config.selfplay.games_per_job))),
-        "training.window_games": str(count_window_games(config, totals_with_shared_games(state, key) or Totals(key))),
+        "training.window_games": str(
+            count_window_games(state, key, config, totals_with_shared_games(state, key) or Totals(key))
+        ),
     }
     return {path: texts[path] for path in _list_automatic_paths(config) if path in texts}
 

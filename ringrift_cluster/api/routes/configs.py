@@ -25,6 +25,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
+from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
@@ -89,6 +90,7 @@ def _build_view_with_parameters(state: State, name: str, call: RequestContext) -
     values = parameters.values | {path: text for path, text in scheduled_values.items() if parameters.is_unset(path)}
     overridden_paths = _list_overridden_paths(view.overrides, values, list_changed_requirements(state, config))
     automatic_values = format_automatic_sizes(state, name, config)
+    limit_texts = describe_size_limits(state, name, config)
     entries = [
         ConfigParameter(
             name=parameters.find_shortest_name(path),
@@ -101,6 +103,7 @@ def _build_view_with_parameters(state: State, name: str, call: RequestContext) -
             first_model_text=first_model_params.get(path),
             scheduled_text=scheduled_values.get(path),
             automatic_text=automatic_values.get(path),
+            limit_text=limit_texts.get(path, ""),
             meaning=declaration.meaning if declaration else "",
             allowed_values=declaration.allowed_values if declaration else "",
         )

@@ -107,6 +107,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
     ]
     parameters.sort(key=lambda parameter: not parameter.is_job_parameter)
     yield _build_parameter_table(parameters)
+    yield from (f"{entry.name} is limited: {entry.limit_text}" for entry in view.parameters if entry.limit_text)
     if not view.parent:
         yield ""
         yield f"change a value with `ringrift-node configs set {view.config} NAME=VALUE`"

@@ -16,6 +16,7 @@ from ringrift_cluster.controllers.evaluation import openings, time_limits
 from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine import generated_ids
+from statemachine.accounting.program_limits import GROUPS_PER_JOB, apply_size_limit
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
@@ -126,13 +127,15 @@ def _build_origin_of_test_items(state: State, test_name: str) -> RowOrigin:
 
 
 def _choose_groups_per_item(state: State, config: GameConfig, pairing: Pairing) -> int:
-    """Return the number of groups that the pairing asks for, or fewer if a job would exceed its time limit."""
+    """Return the number of groups that the pairing asks for, or fewer if a job would fail or exceed its time limit."""
     groups = pairing.groups or config.gate.groups_per_job
     stage = config.gate.stage
     # A program plays the number of games that its stage sets, but a match between code versions ignores the stage.
     has_fixed_games = "games" in stage.params and not version_players.extract_version_digest_prefix(pairing.a)
     if pairing.is_single_job or has_fixed_games:
         return groups
+    if pairing.gauntlet not in state.plans:  # A plan can run other programs.
+        groups = apply_size_limit(state, pairing.config, GROUPS_PER_JOB, groups)
     limit_ms = stage.timeout_ms or state.timing.job_timeout_ms("evaluation")
     test = pairing.conditions_of or pairing.gauntlet
     return time_limits.fit_groups_to_time_limit(state, pairing.config, test, groups, games_per_group(config), limit_ms)

@@ -26,7 +26,7 @@ from statemachine.schema.models import Model
 from statemachine.settings.codec import MAX_KEY
 from statemachine.settings.game_configs import GameConfig, Network, Training
 from statemachine.state import State
-from statemachine.work.window_size import compute_window_size_in_games
+from statemachine.work.window_size import count_window_games
 
 #: A stall lasts for one in this many of all generations, because promotions become rarer as any network improves.
 GENERATIONS_PER_STALLED_CANDIDATE = 4
@@ -95,7 +95,7 @@ def decide_growth(state: State, key: str, config: GameConfig, network: Network) 
     reason = (
         _explain_missing_stall(state, champion, network, totals)
         or _explain_backoff(state, key, network, totals)
-        or _explain_small_window(config.training, totals, larger_size)
+        or _explain_small_window(state, key, config, totals, larger_size)
     )
     if reason:
         return GrowthDecision(reason=reason)
@@ -162,14 +162,14 @@ def _explain_backoff(state: State, key: str, network: Network, totals: Totals) -
     return ""
 
 
-def _count_window_games(training: Training, totals: Totals) -> int:
-    return min(compute_window_size_in_games(training, totals.games), totals.games)
+def _count_games_in_window(state: State, key: str, config: GameConfig, totals: Totals) -> int:
+    return min(count_window_games(state, key, config, totals), totals.games)
 
 
-def _explain_small_window(training: Training, totals: Totals, size: NetworkSize) -> str:
+def _explain_small_window(state: State, key: str, config: GameConfig, totals: Totals, size: NetworkSize) -> str:
     if not totals.positions or not totals.games:
         return ""  # The program does not report its positions.
-    positions = _count_window_games(training, totals) * totals.positions // totals.games
+    positions = _count_games_in_window(state, key, config, totals) * totals.positions // totals.games
     required_positions = count_weights(size) // MAX_WEIGHTS_PER_POSITION
     if positions >= required_positions:
         return ""
@@ -190,7 +190,8 @@ def build_catch_up_config(state: State, attempt: Branch, config: GameConfig) -> 
     """
     training, parent_totals = config.training, state.totals[attempt.spec.parent]
     is_first_job = not state.totals[attempt.branch].generations
-    sampled_games = _count_window_games(training, parent_totals) * (CATCH_UP_FACTOR if is_first_job else 1)
+    window_games = _count_games_in_window(state, attempt.branch, config, parent_totals)
+    sampled_games = window_games * (CATCH_UP_FACTOR if is_first_job else 1)
     params = training.stage.params | get_params_scheduled_at_game_count(training.params_by_games, parent_totals.games)
     if training.steps_per_thousand_games and not _is_scheduled(training, "steps", parent_totals.games):
         params["steps"] = str(max(sampled_games * training.steps_per_thousand_games // 1_000, 1))

@@ -12,6 +12,7 @@ from itertools import dropwhile
 from msgspec.structs import replace
 
 from statemachine import queries
+from statemachine.accounting.program_limits import WINDOW_GAMES, apply_size_limit, find_size_limit
 from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.schema.artifacts import Artifact
@@ -67,7 +68,7 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
     if not state.cluster.supports(IMPORT_QUEUES):
         return None
     queued_files: list[Artifact] = []
-    games, max_games = 0, count_games_of_largest_generation(config)
+    games, max_games = 0, apply_size_limit(state, key, WINDOW_GAMES, count_games_of_largest_generation(config))
     last_seq = state.cluster.seq
     for _, digest in state.index.queued_imports.get((key, True), ()):
         file = state.artifacts[digest]
@@ -82,9 +83,10 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
         games += file.counts["games"]
     if not queued_files:
         return None
-    files, window_games = list(queued_files), count_window_games(config, totals)
+    files, window_games = list(queued_files), count_window_games(state, key, config, totals)
+    limit = find_size_limit(state, key, WINDOW_GAMES)
     for _, digest, _, count, _, _ in dropwhile(lambda entry: entry[0] > last_seq, trainable_game_files(state, key)):
-        if games >= window_games or len(files) == MAX_FILES:
+        if games >= window_games or len(files) == MAX_FILES or (limit and games + count > limit.size):
             break
         if _is_usable(state, digest) and not state.artifacts[digest].awaits_training:
             files.append(state.artifacts[digest])
@@ -98,7 +100,7 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
     Without these games, the first generation of self-play would displace all imported games at once.
     """
     imports = state.index.queued_imports.get((key, False))
-    if not imports:
+    if not imports or find_size_limit(state, key, WINDOW_GAMES):
         return window
     newest_seq, _ = next(reversed(imports))
     remaining_games: float = window_games

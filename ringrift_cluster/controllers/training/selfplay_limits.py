@@ -13,6 +13,7 @@ from ringrift_cluster.controllers.obstacles import (
     find_disabled_controller,
     find_generation_limit,
 )
+from ringrift_cluster.controllers.training.failed_generations import find_training_failure, is_export_failing
 from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
 from statemachine import generated_ids, queries
 from statemachine.accounting.job_sizes import count_regular_job_games, estimate_selfplay_duration
@@ -72,6 +73,14 @@ def compute_selfplay_job_limit(
     if not select_training_window(state, key, 1, only_available=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         waiting_games = 0
+    elif failure := find_training_failure(state, key, config):
+        # The next attempt needs one generation, and further games might never be read.
+        waiting_games = (totals_with_shared_games(state, key) or Totals(key)).untrained_game_count
+        if config.training.is_automatic("ahead_games"):
+            ahead_games = config.training.games_between
+        if waiting_games >= ahead_games or is_export_failing(state, key):
+            cause = f"self-play waits for training, because {failure.cause}"
+            return StageObstacle(Wait.STAGE, cause, awaited_stage="training")
     if waiting_games >= ahead_games:
         cause = f"self-play waits for the next training job (new games: {waiting_games}, ahead_games: {ahead_games})"
         change = describe_config_change(state, key, "selfplay.ahead_games", str(2 * waiting_games))
@@ -95,7 +104,9 @@ def count_games_waiting_for_training(state: State, key: str, config: GameConfig)
     games_seen = training.spec.params.get("games_seen", "") if training is not None else ""
     if config.training.is_automatic("ahead_games") and games_seen.isdecimal():
         # If the games of the running job counted too, large and small generations would alternate.
-        return min(max(totals.games - int(games_seen[:18]), 0), totals.untrained_game_count)
+        newer_games = min(max(totals.games - int(games_seen[:18]), 0), totals.untrained_game_count)
+        # Only one generation is exempt, because each item that replaces an unsuccessful item takes all waiting games.
+        return max(newer_games, totals.untrained_game_count - config.selfplay.ahead_games)
     return totals.untrained_game_count
 
 

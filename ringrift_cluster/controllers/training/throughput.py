@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 from collections import Counter
 from dataclasses import dataclass
-from itertools import islice
+
+from msgspec import structs
 
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from ringrift_cluster.scheduler.node_cache import NodeCache
@@ -16,14 +17,12 @@ from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.work.window_size import compute_window_size_in_games
+from statemachine.work.window_size import count_trainable_games, count_window_games
 
 #: The largest part of a training job's duration that is work. Longer generations would add little throughput.
 MAX_TRAINING_WORK_SHARE = 0.9
 #: A generation can exceed its planned size by this factor, because jobs finish in bursts.
 GENERATION_MARGIN = 1.3
-#: Number of a config's newest models that are checked for a training window that did not fit into memory.
-MAX_CHECKED_MODELS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,8 +120,8 @@ def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, 
     if timing is None:
         return None
     steps_per_game = config.training.steps_per_thousand_games * steps_percent / 100_000
-    window_games = compute_window_size_in_games(config.training, totals.champion_game_count)
-    max_games = count_games_fitting_memory(state, key, config)
+    window_games = count_window_games(state, key, config, structs.replace(totals, games_at_training=totals.games))
+    max_games = count_trainable_games(state, key, config, steps_per_game)
     if not config.training.is_automatic("window_games"):
         max_games = min(max_games, window_games)
     max_games /= GENERATION_MARGIN
@@ -134,19 +133,6 @@ def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, 
     min_games = max(min(window_games, totals.champion_game_count), 1)
     is_limit_known = timing.fixed_ms is not None or max_games < math.inf
     return Trainer(estimate.start_ms, estimate.work_ms / estimate.size, min_games, max_games, is_limit_known)
-
-
-def count_games_fitting_memory(state: State, key: str, config: GameConfig) -> float:
-    """Return the size of the window that the built-in trainer could hold, if it has recently omitted positions."""
-    ram_bytes = state.resource_needs(config.training.stage).ram_bytes
-    for _, digest in islice(reversed(state.index.models.get(key, ())), MAX_CHECKED_MODELS):
-        item, lineage = state.work.get(state.models[digest].work), state.derivations.get(digest)
-        if item is None or lineage is None or lineage.window is None:
-            continue
-        used, omitted = (item.metrics.get(name, "") for name in ("positions", "omitted_positions"))
-        if used.isdecimal() and omitted.isdecimal() and state.resource_needs(item.spec).ram_bytes >= ram_bytes:
-            return max(lineage.window.games * int(used) / max(int(used) + int(omitted), 1), 1)
-    return math.inf
 
 
 def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) -> int:

@@ -33,10 +33,9 @@ from ringrift_cluster.controllers.obstacles import (
     find_generation_limit,
     get_commands,
 )
-from ringrift_cluster.controllers.training import imported_games
+from ringrift_cluster.controllers.training import failed_generations, imported_games
 from ringrift_cluster.controllers.training.lost_inputs import cancel_chain_with_lost_inputs
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
-from ringrift_cluster.controllers.training.throughput import count_games_fitting_memory
 from ringrift_cluster.controllers.work_items import (
     build_stage_item,
     build_training_series,
@@ -53,6 +52,7 @@ from ringrift_cluster.controllers.work_items import (
     was_chain_cancelled_for_lost_input,
 )
 from statemachine import generated_ids
+from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit, get_program_limits
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
@@ -75,7 +75,7 @@ from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
-from statemachine.work.window_size import count_games_of_generation, count_window_games
+from statemachine.work.window_size import count_games_of_generation, count_trainable_games, count_window_games
 
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
@@ -101,7 +101,13 @@ def plan_training(state: State, key: str, config: GameConfig) -> Decision:
     if obstacle := find_generation_limit(state, key) or find_disabled_controller(state, "training"):
         return obstacle
     totals = totals_with_shared_games(state, key) or Totals(key)
-    if obstacle := _find_lack_of_games(state, key, config, totals) or _find_wait_for_gate(state, key, config):
+    if obstacle := failed_generations.find_delay_after_refused_models(state, key, config):
+        return obstacle
+    lack_of_games = _find_lack_of_games(state, key, config, totals)
+    if lack_of_games and config.selfplay.ahead_games and failed_generations.is_export_failing(state, key):
+        # Self-play waits for a model, so the missing games will not come.
+        return failed_generations.plan_export_retry(state, key) or build_training_items(state, key, config, totals)
+    if obstacle := lack_of_games or _find_wait_for_gate(state, key, config):
         # A fault outlasts a routine wait, so a person should learn of it now.
         name = _choose_next_training_item_id(state, key)
         return name if isinstance(name, StageObstacle) else obstacle
@@ -208,13 +214,14 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
         params[chains.NEXT_ITEM] = choose_stage_id(state, name, config.after_training[0].name)
-    # Steps for games that do not fit into memory would lengthen the job, and so enlarge the next generation further.
-    max_games = count_games_fitting_memory(state, key, config) if config.training.is_independent else math.inf
-    max_games = max(max_games, state.stored_configs[key].training.games_between)
-    if not head.state and _was_last_result_lost(state, key):
-        # The games of the lost job count as trained, but without a state, nothing remains of its optimizer steps.
-        totals = structs.replace(totals, games_at_training=totals.games_at_training - settings.games_between)
-    params |= compute_scheduled_training_params(config, totals, max_games)
+    if not head.state:
+        # The games of a job without a model count as trained, but without a state, nothing remains of its steps.
+        totals = structs.replace(
+            totals, games_at_training=totals.games_at_training - _count_games_to_repeat(state, key, config)
+        )
+    params |= compute_scheduled_training_params(config, totals, _count_max_new_games(state, key, config))
+    if steps_limit := find_size_limit(state, key, STEPS):
+        params[STEPS] = str(min(int(params[STEPS]), steps_limit.size))
     training = build_stage_item(
         name,
         "training",
@@ -233,10 +240,24 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
             return obstacle
     if import_generation is not None:
         return [_attach_game_files(state, items[0], import_generation.files), *items[1:]]
-    first_item = _attach_training_window(state, items[0], count_window_games(config, totals))
+    first_item = _attach_training_window(state, items[0], count_window_games(state, key, config, totals))
     if first_item is None:
         return StageObstacle(Wait.STAGE, "no reachable node has games to train on", awaited_stage="selfplay")
     return [first_item, *items[1:]]
+
+
+def _count_games_to_repeat(state: State, key: str, config: GameConfig) -> int:
+    if failed_generations.is_export_failing(state, key):
+        return get_program_limits(state, key).games_without_model
+    return config.training.games_between if _was_last_result_lost(state, key) else 0
+
+
+def _count_max_new_games(state: State, key: str, config: GameConfig) -> float:
+    """Steps for games that the trainer cannot read would lengthen the job, and so enlarge the next generation."""
+    if not config.training.is_independent:
+        return math.inf
+    games = count_trainable_games(state, key, config, config.training.steps_per_thousand_games / 1_000)
+    return max(games, state.stored_configs[key].training.games_between)
 
 
 def _build_head_inputs(head: LineStep) -> tuple[Input, ...]:
@@ -292,6 +313,10 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     files = select_training_window(state, item.config, games, only_available=True)
     if not files:
         return None
+    if limit := find_size_limit(state, item.config, WINDOW_GAMES):
+        # Rounding up to whole files would exceed the size that has worked.
+        files = select_training_window(state, item.config, games, only_available=True, max_games=limit.size) or files
+        games = max(sum(file.counts.get("games", 0) for file in files), 1)
     if len(files) > imported_games.MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
         if isinstance(item, AddWork4):
             return structs.replace(item, window_games=games)
@@ -308,13 +333,15 @@ def _attach_game_files(state: State, item: AddWork, files: list[Artifact]) -> Ad
 def _choose_next_training_item_id(state: State, key: str) -> str | StageObstacle:
     """Return the name of the next training item, unless the item must wait for its state or after a failure.
 
-    The delay after a failure is skipped if one of the failed item's input files has been removed.
+    The delay after a failure is skipped if the next item is smaller, or an input of the failed item has been removed.
     """
     if wait := find_reason_training_must_wait(state, key):
         return StageObstacle(Wait.PERSON, wait.cause, wait.advice)
     series = build_training_series(state, key)
     earlier_items, (name,) = list_numbered_items_and_next_names(state, series)
     if earlier_items and earlier_items[-1].status not in OPEN_WORK:
+        if failed_generations.has_lowered_size(state, earlier_items[-1]):
+            return name
         for item in list_training_and_preprocessing_items(state, earlier_items[-1]):
             if any(digest not in state.artifacts for digest in item.reads):
                 return name

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_mean_games_per_job,
     compute_selfplay_job_limit,
@@ -196,6 +197,8 @@ class SelfplayDemand:
                 reasons.append(f"{key}: {jobs.cause}")
             elif find_selfplay_failures(state, key) is not None:
                 reasons.append(f"self-play of {key} is failing")
+            elif failure := find_training_failure(state, key, config):
+                reasons.append(f"{key}: {failure.cause}")
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):

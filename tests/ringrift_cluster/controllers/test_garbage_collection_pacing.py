@@ -11,6 +11,7 @@ from statemachine.commands.models import RefuseModel
 from statemachine.schema.figures import Totals
 from statemachine.settings import Retention
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.state import State
 from statemachine.work.window_size import count_games_to_retain, count_window_games
 from tests.support.state_machine import CONFIG, change_setting, digest_of, play_games
 from tests.support.training_lines import LineCluster
@@ -25,7 +26,9 @@ def test_the_retained_games_cover_any_automatic_window(seed: int) -> None:
     training = Training(STAGE, games_between, window_games, pacing="independent")
     config = GameConfig(STAGE, Selfplay(STAGE, ahead_games=ahead_games), training, Gate(STAGE))
     totals = Totals(CONFIG, games=games)
-    assert count_games_to_retain(config, totals, windows=1) >= count_window_games(config, totals)
+    state = State()
+    state.retention = Retention(window_multiple=1)
+    assert count_games_to_retain(state, CONFIG, config, totals) >= count_window_games(state, CONFIG, config, totals)
 
 
 @pytest.mark.parametrize("has_collapsed", [False, True])

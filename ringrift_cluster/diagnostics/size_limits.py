@@ -1,0 +1,29 @@
+"""Explains the limits that a config's programs have placed on its sizes."""
+
+from __future__ import annotations
+
+from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES, find_size_limit
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.work.window_size import find_memory_capacity
+
+WINDOW_PATH, STEPS_PATH = "training.window_games", "training.steps_per_thousand_games"
+_PATHS_AND_UNITS = {
+    WINDOW_GAMES: (WINDOW_PATH, "games"),
+    STEPS: (STEPS_PATH, "steps per job"),
+    GAMES_PER_JOB: ("selfplay.games_per_job", "games"),
+    GROUPS_PER_JOB: ("gate.groups_per_job", "groups"),
+}
+_FAILURES = {"oom": "ran out of memory", "timeout": "timed out"}
+
+
+def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str, str]:
+    """Return each limit with its reason, by field path."""
+    texts = {}
+    if capacity := find_memory_capacity(state, key, config):
+        texts[WINDOW_PATH] = f"about {capacity:,} games fit into training.ram_bytes"
+    for size, (path, unit) in _PATHS_AND_UNITS.items():
+        if limit := find_size_limit(state, key, size):
+            failure = _FAILURES.get(limit.error_class, "failed")
+            texts[path] = f"at most {limit.size:,} {unit}, because {limit.work} {failure} with {limit.failed_size:,}"
+    return texts

@@ -1,0 +1,60 @@
+"""Row types for what the programs of a config have shown that they can handle."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class SizeLimit(Struct, frozen=True, gc=False):
+    """An upper limit on an automatic size, with the failure that caused the limit."""
+
+    size: int
+    failed_size: int
+    #: The work item that failed.
+    work: str
+    error_class: str
+    #: From this time on, a successful job raises the limit.
+    raise_at_ms: int
+    #: Whether a job has succeeded since the failure.
+    has_worked: bool = False
+
+
+class SizeHistory(Struct, frozen=True, gc=False):
+    """The results of a program with one automatic size."""
+
+    #: A checksum of the program's code, parameters and resources. Failures count only for this program.
+    program: int
+    #: The largest size that is known to work, or 0.
+    working_size: int = 0
+    #: A node on which a larger size has failed, or empty.
+    failed_on: str = ""
+    #: The number of times that limiting the size has ended a failure.
+    confirmed_failures: int = 0
+    limit: SizeLimit | None = None
+
+
+class MemoryCapacity(Struct, frozen=True, gc=False):
+    """The number of games that fit into the memory of a trainer that omits further games."""
+
+    games: int
+    #: The measurement before `games`.
+    previous_games: int
+    #: The reserved memory of each training process, or 0 if no memory is reserved.
+    process_bytes: int
+
+
+class ProgramLimits(Struct, frozen=True, gc=False):
+    """The limits and the failures of the programs of one config or branch."""
+
+    #: By size: `window_games`, `steps`, `games_per_job` or `groups_per_job`.
+    sizes: dict[str, SizeHistory] = {}
+    memory: MemoryCapacity | None = None
+    #: The largest recent window, and when it was last updated. Retention follows a smaller window only slowly.
+    peak_window_games: int = 0
+    peak_at_ms: int = 0
+    #: The number of times that training, or a stage before or after it, has failed permanently since the last model.
+    failed_generations: int = 0
+    #: The work item of the latest such failure.
+    failed_work: str = ""
+    #: The new games of the completed training jobs whose later stages have not produced a model.
+    games_without_model: int = 0

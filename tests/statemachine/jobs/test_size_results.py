@@ -1,0 +1,299 @@
+"""The limits that successes and failures place on automatic sizes, on the window and on retention."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.accounting.program_limits import (
+    GAMES_PER_JOB,
+    GROUPS_PER_JOB,
+    STEPS,
+    WINDOW_GAMES,
+    find_size_limit,
+    get_program_limits,
+    limit_job_games,
+)
+from statemachine.commands.jobs import FailJob
+from statemachine.commands.origins import Purpose
+from statemachine.commands.work import AddWork
+from statemachine.feature_levels import PROGRAM_LIMITS
+from statemachine.schema.figures import Totals
+from statemachine.settings import Limits, Timing
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.types import Input, Needs
+from statemachine.work import chains
+from statemachine.work.window import select_training_window
+from statemachine.work.window_size import (
+    count_games_to_retain,
+    count_trainable_games,
+    count_window_games,
+    find_memory_capacity,
+)
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    add_work,
+    assign_work,
+    change_setting,
+    complete_job,
+    define_template,
+    digest_of,
+    games_file,
+    join_node,
+    model_file,
+)
+from tests.support.training_lines import BRANCH, LineCluster
+
+STAGE = Stage(TEMPLATE)
+#: The settings ask for a window of millions of games at this age.
+AGED = Totals(CONFIG, games=10**9, games_at_training=10**9)
+HOUR_MS = 3_600_000
+
+
+class SizedCluster(LineCluster):
+    def __init__(self, level: int = PROGRAM_LIMITS, other_nodes: str = "b") -> None:
+        super().__init__(keeps_state=False, level=level)
+        self.apply_steps(*map(join_node, other_nodes), change_setting("timing", Timing(backoff_ms=1)))
+        self.apply_steps(change_setting("limits", Limits(failures_before_hold=100)))
+        self.configure()
+
+    def configure(self, **changes: object) -> None:
+        training = Training(STAGE, 100, 200, 1, 40, 1_000, pacing="independent")
+        config = GameConfig(STAGE, Selfplay(STAGE), replace(training, **changes), Gate(STAGE))
+        self.apply_steps(change_setting(f"config/{CONFIG}", config))
+
+    def add_games(self, games: int) -> str:
+        name = f"play-{self.state.cluster.seq}"
+        self.apply_steps(add_work(name), assign_work(name, "a"))
+        self.apply_steps(complete_job(name, counts={"games": games}, outputs=(games_file(name, games),)))
+        return digest_of(name)
+
+    def build_training(self, games: int, work_type: str = "training", **params: str) -> AddWork:
+        inputs = (Input("games-0", self.add_games(games)), Input("init", digest_of("g0")))
+        needs = self.state.config(CONFIG).training.stage.needs
+        return add_work(f"train-{self.state.cluster.seq}", work_type, inputs=inputs, params=params, needs=needs)
+
+    def succeed(self, games: int, capacity: int = 10**9, **params: str) -> str:
+        name = self.queue_for_pipeline(self.build_training(games, **params))
+        metrics = {"positions": str(60 * min(games, capacity))}
+        if games > capacity:
+            metrics["omitted_positions"] = str(60 * (games - capacity))
+        self.apply_steps(assign_work(name, "a"))
+        self.apply_steps(complete_job(name, counts={}, outputs=(model_file(name),), metrics=metrics))
+        return name
+
+    def fail_item(self, item: AddWork, nodes: str, error_class: str, purpose: Purpose = Purpose.TRAINING) -> None:
+        name = self.queue_for_pipeline(replace(item, max_attempts=len(nodes)), purpose)
+        for node in nodes:
+            self.advance_time(100)
+            self.apply_steps(assign_work(name, node))
+            job = self.job(name)
+            self.apply_steps(FailJob(job.job, job.fence, error_class, "the program has failed"))
+
+    def fail(self, games: int, nodes: str = "ab", error_class: str = "user", **params: str) -> None:
+        self.fail_item(self.build_training(games, **params), nodes, error_class)
+
+    def get_limit(self, size: str = WINDOW_GAMES, key: str = CONFIG) -> int | None:
+        limit = find_size_limit(self.state, key, size)
+        return limit.size if limit else None
+
+    def count_window(self, key: str = CONFIG) -> int:
+        return count_window_games(self.copy_via_snapshot().state, key, self.state.config(key), AGED)
+
+    def count_retained(self, totals: Totals = AGED) -> int:
+        return count_games_to_retain(self.state, CONFIG, self.state.config(CONFIG), totals)
+
+    def count_trainable(self) -> float:
+        return count_trainable_games(self.state, CONFIG, self.state.config(CONFIG), steps_per_game=1)
+
+
+def build_limited_cluster() -> SizedCluster:
+    cluster = SizedCluster()
+    cluster.succeed(1_000)
+    cluster.fail(2_000)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("other_nodes", "failures", "error_class", "limit"),
+    [
+        ("b", ["ab"], "user", 1_000),
+        ("b", ["a", "b"], "oom", 1_000),
+        ("b", ["aaa"], "oom", None),
+        ("b", ["a", "a", "a"], "oom", 1_000),
+        ("", ["aaa"], "timeout", 1_000),
+        ("b", ["ab"], "preempted", None),
+    ],
+)
+def test_a_size_is_limited_only_if_the_program_is_at_fault(other_nodes, failures, error_class, limit) -> None:
+    cluster = SizedCluster(other_nodes=other_nodes)
+    cluster.succeed(1_000)
+    for nodes in failures:
+        cluster.fail(2_000, nodes, error_class)
+    assert cluster.get_limit() == limit
+
+
+def test_a_limited_window_also_limits_generations_jobs_and_new_branches() -> None:
+    cluster = build_limited_cluster()
+    cluster.start_branch()
+    assert cluster.count_window() == cluster.count_window(BRANCH) == cluster.count_trainable() == 1_000
+    assert limit_job_games(cluster.state, CONFIG, 5_000) == 250
+    assert get_program_limits(cluster.state, BRANCH).failed_generations == 0
+
+
+@pytest.mark.parametrize(("error_class", "limits"), [("oom", [500, 250, 200, 200]), ("user", [None] * 4)])
+def test_a_size_that_has_worked_is_halved_only_for_lack_of_resources(error_class, limits) -> None:
+    cluster = SizedCluster()
+    cluster.succeed(1_000)
+    for limit in limits:
+        cluster.fail(cluster.get_limit() or 1_000, error_class=error_class)
+        assert cluster.get_limit() == limit
+
+
+@pytest.mark.parametrize(("error_class", "limit"), [("timeout", 300), ("oom", None)])
+def test_steps_are_limited_by_time_but_not_by_memory(error_class, limit) -> None:
+    cluster = SizedCluster()
+    cluster.succeed(200, steps="300")
+    cluster.fail(200, error_class=error_class, steps="900")
+    assert (cluster.get_limit(STEPS), cluster.count_trainable()) == (limit, limit or math.inf)
+
+
+def test_a_match_job_that_has_never_worked_is_halved() -> None:
+    cluster = SizedCluster()
+    cluster.fail_item(add_work("match", "evaluation", params={"groups": "80"}), "ab", "user", Purpose.RATING)
+    assert (cluster.get_limit(GROUPS_PER_JOB), cluster.get_limit(GAMES_PER_JOB)) == (40, None)
+
+
+@pytest.mark.parametrize("uses_limit", [True, False])
+def test_successes_end_the_limit_after_a_passing_failure(uses_limit: bool) -> None:
+    cluster = build_limited_cluster()
+    cluster.succeed(1_000)
+    assert cluster.get_limit() == 1_250
+    for _ in range(6):
+        cluster.succeed((cluster.get_limit() or 1_000) if uses_limit else 500)
+    assert cluster.get_limit() is None
+
+
+@pytest.mark.parametrize(("is_unrelated", "limit"), [(False, 1_000), (True, 1_250)])
+def test_a_failure_that_returns_with_the_size_delays_the_next_attempt(is_unrelated: bool, limit: int) -> None:
+    cluster = build_limited_cluster()
+    cluster.succeed(1_000)
+    cluster.fail(1_250)
+    assert find_size_limit(cluster.state, CONFIG, WINDOW_GAMES).raise_at_ms == cluster.state.now_ms + HOUR_MS
+    if is_unrelated:
+        cluster.fail(1_000)
+    cluster.succeed(1_000)
+    assert cluster.get_limit() == limit
+
+
+@pytest.mark.parametrize(
+    ("changes", "limit"),
+    [
+        ({"stage": Stage(TEMPLATE, needs=Needs(ram_bytes=1 << 30))}, None),
+        ({"stage": Stage(TEMPLATE, timeout_ms=HOUR_MS + 1)}, None),
+        ({"fixed_sizes": ("window_games",)}, None),
+        ({"pacing": "lockstep"}, None),
+        ({"stage": Stage(TEMPLATE, priority=9)}, 1_000),
+    ],
+)
+def test_a_change_that_can_help_lifts_the_limit(changes, limit) -> None:
+    cluster = build_limited_cluster()
+    cluster.configure(**changes)
+    assert cluster.get_limit() == limit
+
+
+def test_a_new_program_lifts_the_limit_and_can_return_to_the_same_size() -> None:
+    cluster = build_limited_cluster()
+    cluster.apply_steps(define_template(env={"STREAMING": "1"}))
+    assert cluster.get_limit() is None
+    cluster.fail(9_000)
+    assert cluster.get_limit() == 1_000
+
+
+def test_a_window_has_not_worked_when_only_its_first_stage_has_completed() -> None:
+    cluster = SizedCluster()
+    cluster.succeed(1_000)
+    cluster.finish(cluster.queue_for_pipeline(cluster.build_training(5_000, "shuffle")))
+    cluster.fail_item(cluster.build_training(4_000, "shuffle"), "ab", "user")
+    assert cluster.get_limit() == 1_000
+
+
+def test_a_failed_export_limits_no_size_and_keeps_the_games_of_its_generation() -> None:
+    cluster = SizedCluster()
+    training = cluster.succeed(1_000, games_seen="1000", **{chains.NEXT_ITEM: "export"})
+    retained_games = cluster.count_retained()
+    cluster.fail_item(add_work("export", "convert", params={chains.TRAINING_ITEM: training}), "ab", "oom")
+    assert (cluster.get_limit(), cluster.count_retained()) == (None, retained_games + 1_000)
+    cluster.succeed(1_000)
+    assert cluster.count_retained() == retained_games
+
+
+def test_unread_games_are_retained_unless_self_play_has_no_limit() -> None:
+    cluster = build_limited_cluster()
+    totals = replace(AGED, games=AGED.games + 50_000)
+    assert cluster.count_retained(totals) == 3 * 1_000 + 50_000
+    cluster.configure(fixed_sizes=("ahead_games",))
+    assert cluster.count_retained(totals) == 3 * 1_000
+
+
+def test_the_window_follows_the_memory_in_both_directions_but_no_single_report() -> None:
+    cluster = SizedCluster()
+    cluster.succeed(8_000, capacity=1_600)
+    windows = []
+    for capacity in (1_600, 1_600, 16, 1_600, 800, 800, 1_600, 1_600):
+        cluster.succeed(cluster.count_window(), capacity)
+        windows.append(cluster.count_window())
+    assert windows == [1_700, 1_700, 1_700, 1_700, 1_700, 850, 904, 961]
+
+
+@pytest.mark.parametrize(
+    ("needs", "games"),
+    [
+        (Needs(ram_bytes=2_000), 3_200),
+        (Needs(ram_bytes=500), 800),
+        (Needs(ram_bytes=1_000, gpus=4), 400),
+        (Needs(), None),
+    ],
+)
+def test_the_capacity_follows_the_memory_of_each_process_at_once(needs: Needs, games: int | None) -> None:
+    cluster = SizedCluster()
+    cluster.configure(stage=Stage(TEMPLATE, needs=Needs(ram_bytes=1_000)))
+    for _ in range(2):
+        cluster.succeed(1_700, capacity=1_600)
+    cluster.configure(stage=Stage(TEMPLATE, needs=needs))
+    assert find_memory_capacity(cluster.state, CONFIG, cluster.state.config(CONFIG)) == games
+    assert cluster.count_retained() >= 3 * 1_700
+
+
+def test_retention_follows_a_smaller_window_over_days() -> None:
+    cluster = SizedCluster()
+    cluster.succeed(80_000)
+    retained_games = []
+    for _ in range(13):
+        cluster.succeed(1_700, capacity=1_600)
+        retained_games.append(cluster.count_retained())
+        row = cluster.state.timings[CONFIG]
+        earlier_limits = replace(row.limits, peak_at_ms=row.limits.peak_at_ms - 2 * HOUR_MS)
+        cluster.state.timings[CONFIG] = replace(row, limits=earlier_limits)
+    assert (retained_games[0], retained_games[-1]) == pytest.approx((240_000, 120_000), rel=0.02)
+
+
+def test_a_limited_window_is_not_rounded_up_to_whole_files() -> None:
+    cluster = SizedCluster()
+    digests = [cluster.add_games(games) for games in (10, 400, 400, 400, 5_000)]
+    files = select_training_window(cluster.state, CONFIG, 1_000, max_games=1_000)
+    assert [file.digest for file in files] == digests[2:4]
+
+
+def test_an_earlier_level_stores_nothing_and_limits_only_generations() -> None:
+    cluster = SizedCluster(PROGRAM_LIMITS - 1)
+    window_games = cluster.count_window()
+    cluster.succeed(1_000)
+    assert cluster.count_trainable() == math.inf
+    cluster.succeed(2_000, capacity=1_600)
+    cluster.fail(4_000)
+    assert (cluster.count_window(), cluster.count_trainable()) == (window_games, 1_600)
+    assert not cluster.state.timings[CONFIG].limits
