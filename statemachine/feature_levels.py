@@ -340,6 +340,10 @@ JOB_REPLACEMENT = 7
 PROGRAM_LIMITS = 7
 #: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
 DISCONNECTED_VOTERS = 7
+#: Nodes of one device type that differ in speed are timed separately, and the timings of departed nodes are deleted.
+SPEED_GROUPS = 7
+#: The fixed time of a trainer without a step schedule is work. The loading time of a trainer with one is start-up.
+TRAINING_OVERHEAD = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.
 SOUND_MODELS = 7
 #: Each config stores how the strength of its models changes, as measured against a retained reference model.

@@ -10,6 +10,7 @@ import math
 import os
 import pickle
 import sys
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -48,6 +49,8 @@ from executors.workloads.nn.window_memory import Reservation
 from executors.workloads.search import IMPOSSIBLE
 from executors.workloads.shards import NO_ACTION
 
+#: The cluster lengthens generations to hide the time for loading the window. A shorter time is not worth that.
+MIN_REPORTED_LOAD_S = 5
 CHECKPOINT = "training.pt"
 #: A checkpoint written with a different optimizer, for example by an earlier release, is not resumed.
 OPTIMIZER = "muon"
@@ -303,7 +306,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     def load_window(files: Sequence[Path]) -> Window:
         return Window.load(game, files, args.validation_share, device, args.policy_temperature, window_bytes)
 
+    load_start_s = time.monotonic()
     window, unreadable_paths = load_readable_window(game, paths, load_window)
+    load_s = time.monotonic() - load_start_s
     unreadable_names = " ".join(path.name for path in unreadable_paths[-MAX_REPORTED_FILES:])
     file_metrics = {UNREADABLE_FILES_METRIC: unreadable_names} if unreadable_paths else {}
     if window is None:
@@ -355,6 +360,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         "device": selected_device.name,
         **file_metrics,
     }
+    if load_s >= MIN_REPORTED_LOAD_S:
+        metrics["load_seconds"] = str(round(load_s))
     if window.omission:
         metrics["omitted_positions"] = str(window.omission.training_rows)
     job.progress(trainer.counts, metrics, force=True)

@@ -10,8 +10,8 @@ from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
+from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.selfplay_limits import (
-    compute_mean_games_per_job,
     fills_cluster,
     get_usable_job_count,
 )
@@ -22,7 +22,6 @@ from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, de
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine import queries
-from statemachine.accounting.durations import get_selfplay_fixed_ms
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.evaluation.elo import describe_if_target_elo_reached
@@ -56,7 +55,7 @@ class BottleneckFinder:
         self._nodes.refresh(state)
         enabled_configs = {key: config for key, config in state.configs().items() if config.enabled}
         self._shares = compute_machine_shares(state, enabled_configs)
-        self._games_per_job = compute_mean_games_per_job(state)
+        self._games_per_job = compute_mean_games_per_job(state, self._nodes)
         self._idle_slots: dict[Needs, int] = {}
 
     def find_bottleneck(self, key: str, config: GameConfig) -> Bottleneck | None:
@@ -235,7 +234,8 @@ def _describe_startup(
 ) -> _Limit | None:
     if not _is_mostly_startup(machine_time):
         return None
-    seconds = get_selfplay_fixed_ms(state.timings[key]) / 1_000
+    fleet = measure_selfplay_fleets(state).get(key)
+    seconds = fleet.start_ms / 1_000 if fleet is not None else 0
     summary = "the start-up of its programs" + (f", which is {seconds:.0f} s for self-play" if seconds >= 1 else "")
     advice = _advise_automatic_sizes(state, key, config, ("games_per_job", "games_between", "groups_per_job"))
     return BottleneckKind.STARTUP, summary, advice or "jobs and generations lengthen as the config plays more games"

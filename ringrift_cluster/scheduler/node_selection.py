@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, Protocol, TypeVar
@@ -46,6 +46,8 @@ MAX_DEMANDS = 32
 #: Maximum number of node evaluations per pass. If more nodes have changed, such as after a failover, the rest are
 #: evaluated in later passes. A demand for GPUs starts with the nodes that have an idle GPU.
 MAX_NODE_EVALUATIONS = 256
+#: A node comes last from this many recent failures. Fewer failures can happen by chance.
+MIN_PENALIZED_FAILURES = 4
 #: A node is heavily loaded if its CPU usage reaches this percentage or less than this fraction of its memory is free.
 BUSY_PERCENT, MIN_FREE_RAM_FRACTION = 80, 0.1
 
@@ -134,8 +136,7 @@ NodeRank = tuple[tuple[int, ...], int, int, str]
 def compute_node_sort_key(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
     failure_count = quarantine.node_failure_count(peer, state.now_ms, state.timing)
     free_slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
-    # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
-    fails_often = failure_count >= 4
+    fails_often = failure_count >= MIN_PENALIZED_FAILURES
     return (fails_often, *offer.cost), -free_slots, failure_count, peer.peer
 
 
@@ -250,8 +251,26 @@ class NodeOfferCache(Generic[D]):
         """Return whether any node had capacity for a demand when it was last evaluated."""
         return demand in self._rankings and bool(self._rankings[demand].offers)
 
-    def find_best_allocation(self, state: State, demand: D, item: Work) -> Allocation | None:
-        """Return the best allocation for a work item, or None if there is none.
+    def list_offering_nodes(self, demand: D) -> list[Peer]:
+        """Return the nodes that had capacity for the demand of the latest `find_best_allocation`."""
+        return [self.peers[name] for name in self._rankings[demand].offers]
+
+    def is_node_trusted(self, state: State, name: str, item: Work) -> bool:
+        """Return whether a node is schedulable, and no failure gives a work item a reason to avoid the node."""
+        if name not in self.peers:
+            return False
+        failure_counts, _ = self.get_avoided_nodes(state, item)
+        return (
+            quarantine.node_failure_count(self.peers[name], state.now_ms, state.timing) < MIN_PENALIZED_FAILURES
+            and name not in failure_counts
+            and name not in self.get_barred_nodes(state, item)
+            and name not in find_nodes_where_program_failed(state, item)
+        )
+
+    def find_best_allocation(
+        self, state: State, demand: D, item: Work, excluded: Collection[str] = ()
+    ) -> Allocation | None:
+        """Return the best allocation for a work item outside the `excluded` nodes, or None if there is none.
 
         Nodes on which jobs fail to start come last, after those on which the item has already failed. Ties go to the
         node that stores the most inputs.
@@ -259,7 +278,7 @@ class NodeOfferCache(Generic[D]):
         ranking = self._refresh_ranking(state, demand)
         failure_counts, suspended = self.get_avoided_nodes(state, item)
 
-        barred = self.get_barred_nodes(state, item) if ranking.offers else {}
+        barred = {*self.get_barred_nodes(state, item), *excluded} if ranking.offers else set()
         failed_nodes = find_nodes_where_program_failed(state, item) if ranking.offers else set()
 
         def is_preferred(name: str) -> bool:

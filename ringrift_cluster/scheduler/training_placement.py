@@ -5,7 +5,8 @@ starts when the running jobs finish. An overdue training job also accepts a weak
 `preemption` stops the self-play jobs on the reserved GPU. The reservation depends only on the cluster state, and
 stopping jobs count as finished, so every pass chooses the same resources until training starts.
 
-The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`).
+The pipeline's training, and a preprocessing step that reads its games, prefer their previous node (see
+`training_affinity`). The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`).
 
 Any other work item gets a reservation only when a smaller item is about to overtake it. The item waits for the fewest
 jobs, of any type, that free enough capacity. None of these jobs is stopped.
@@ -21,14 +22,16 @@ from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler import gang_selection
+from ringrift_cluster.scheduler import gang_selection, training_affinity
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, NodeOfferCache, build_placeholder_job
+from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
+from statemachine.origins import has_purpose
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -48,6 +51,7 @@ from statemachine.work.eligibility import (
 from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
+from statemachine.work.training_nodes import find_previous_node, get_work_type_that_reads_games
 
 #: Maximum number of pending training items examined per config to find a runnable item.
 MAX_EXAMINED = 1_000
@@ -69,6 +73,8 @@ class ReservationRequirements(NamedTuple):
     preempts: bool = True
     #: Whether the displaced jobs are stopped at once, so that it does not matter which of them would finish first.
     stops_at_once: bool = False
+    #: Whether an item that displaces self-play also waits for the jobs of matches, which are never stopped.
+    awaits_matches: bool = False
 
 
 def reserve_resources_for_training(
@@ -84,7 +90,7 @@ def reserve_resources_for_training(
     is_unavailable = cache(partial(availability.lacks_reliable_copy, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, config, group in state.index.groups():
-        if work_type not in WHOLE_GPU_TYPES or (work_type, config) in served_queues:
+        if not _is_training_queue(state, work_type, config) or (work_type, config) in served_queues:
             continue
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
@@ -92,6 +98,8 @@ def reserve_resources_for_training(
             needs = state.resource_needs(item.spec)
             missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
             if (needs, missing_programs) in unmet or not item.spec.template:
+                continue
+            if work_type not in WHOLE_GPU_TYPES and not has_purpose(item, Purpose.TRAINING):
                 continue
             if config in state.index.growth_parents:
                 is_over_share = balance.is_config_over_share(work_type, config, on_gpu=needs.gpus > 0)
@@ -102,7 +110,8 @@ def reserve_resources_for_training(
             if not _is_ready_to_run(state, item, is_unavailable):
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
-            waits = not is_overdue(state, item) and state.timing.yield_after_ms > 0
+            waited_ms = state.now_ms - max(item.created_at_ms, item.ready_at_ms)
+            waits = waited_ms < state.timing.yield_after_ms and not is_interrupted(state, item)
             demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
@@ -113,6 +122,11 @@ def reserve_resources_for_training(
             _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
             break
     return reservations
+
+
+def _is_training_queue(state: State, work_type: str, key: str) -> bool:
+    config = state.config(key)
+    return work_type in WHOLE_GPU_TYPES or (config is not None and work_type == get_work_type_that_reads_games(config))
 
 
 def _is_ready_to_run(state: State, item: Work, lacks_reliable_copy: Callable[[str], bool]) -> bool:
@@ -130,11 +144,69 @@ def find_best_reservation(
     If a gang must wait for running jobs, no other gang gets a reservation on its network in this pass.
     """
     if demand.needs.nodes == 1:
-        return offers.find_best_allocation(state, demand, item)
+        allocation = offers.find_best_allocation(state, demand, item)
+        if allocation is not None and demand.preempts and has_purpose(item, Purpose.TRAINING):
+            return _choose_training_node(state, offers, demand, item, allocation)
+        return allocation
     allocation = gang_selection.find_best_gang_allocation(state, offers, demand, item)
     if allocation is not None and allocation.jobs:
         offers.reserved_networks.add(gang_network(allocation.peer))
     return allocation
+
+
+def _choose_training_node(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    demand: ReservationRequirements,
+    item: Work,
+    best: Allocation,
+) -> Allocation:
+    """Compare the `best` allocation by rated power with the nodes that were measured as faster, or have the files."""
+    config = state.config(item.spec.config)
+    if config is None or not _is_training_queue(state, demand.work_type, item.spec.config):
+        return best
+    previous_node = find_previous_node(state, item.spec.config, config, demand.work_type)
+    previous = _find_allocation_on_previous_node(state, offers, demand, item, previous_node) if previous_node else None
+    nodes = offers.list_offering_nodes(demand) + ([previous.peer] if previous else [])
+    slow_nodes = training_affinity.find_slow_nodes(state, item, nodes)
+    is_faster = partial(training_affinity.is_clearly_faster, slow_nodes=slow_nodes)
+
+    def is_soon_enough(allocation: Allocation) -> bool:
+        return demand.waits or _count_jobs_to_stop(allocation) <= _count_jobs_to_stop(best)
+
+    if best.peer.peer in slow_nodes:
+        other = offers.find_best_allocation(state, demand, item, excluded=slow_nodes)
+        is_trusted = other is not None and offers.is_node_trusted(state, other.peer.peer, item)
+        if other is not None and is_trusted and is_faster(other, best) and is_soon_enough(other):
+            best = other
+    if previous is None or is_faster(best, previous) or (previous.jobs and not demand.waits):
+        return best
+    if is_faster(previous, best) or training_affinity.is_worth_staying(state, item, config, previous, best):
+        return previous
+    return best
+
+
+def _count_jobs_to_stop(allocation: Allocation) -> int:
+    return sum(job.desired is Desired.RUN for job in allocation.jobs)
+
+
+def _find_allocation_on_previous_node(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    demand: ReservationRequirements,
+    item: Work,
+    name: str,
+) -> Allocation | None:
+    if not offers.is_node_trusted(state, name, item):
+        return None
+    peer, jobs = offers.peers[name], offers.get_node_jobs(name)
+    offer = compute_reservation_offer(state, demand, peer, jobs)
+    if offer is None:
+        # The matches of a new model often take the node that has just trained it.
+        offer = compute_reservation_offer(state, demand._replace(awaits_matches=True), peer, jobs)
+    if offer is None:
+        return None
+    return Allocation(peer, offer.gpus, offer.jobs, f"power={-offer.cost[-1]} previous_node=true")
 
 
 def _add_reservation_to_planned_jobs(
@@ -282,7 +354,8 @@ def compute_reservation_offer(
     for job in node_jobs:
         # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
         is_displaceable = is_preemptible(job) if demand.preempts else bool(job.job)
-        if is_displaceable:
+        is_awaited_match = demand.awaits_matches and job.work_type == "evaluation" and bool(job.job)
+        if is_displaceable or is_awaited_match:
             displaceable.append(job)
         else:
             remaining.append(job)

@@ -28,6 +28,10 @@ MAX_MACHINE_RATIO = 3
 #: At least this fraction of a run counts as work, even if the job seems to be all start-up.
 MIN_WORK_DIVISOR = 8
 MAX_GROWTH_FACTOR = 4
+#: A job that takes over twice or under half as long as expected has run on a machine of another speed.
+MAX_DEVIATION_PERCENT = 200
+#: Reports are delayed by about this much, so the ratio of two shorter durations means little.
+JITTER_MS = 1_000
 
 
 class DurationEstimate(NamedTuple):
@@ -98,9 +102,26 @@ def estimate_duration(timing: Timing, assumed_fixed_ms: int = 0) -> DurationEsti
     jobs = timing.weighted
     work_ms = max(jobs.run_ms - jobs.count * fixed_ms, jobs.run_ms // MIN_WORK_DIVISOR, 1)
     # The median ignores a job that had to wait for a build.
-    prepare_ms = median_low(sample.prepare_ms for sample in samples)
+    prepare_ms = median_low(sample.prepare_ms for sample in samples) + estimate_load_ms(timing)
     largest_size = max(sample.size for sample in samples)
     return DurationEstimate(prepare_ms + fixed_ms, jobs.size, work_ms, max(jobs.run_ms, 1), largest_size)
+
+
+def estimate_load_ms(timing: Timing) -> int:
+    """Return the part of a trainer's start-up in which it loads its window."""
+    return median_low(sample.load_ms or 0 for sample in timing.recent)
+
+
+def measure_deviation_percent(timing: Timing, sample: JobSample) -> int:
+    """Return the ratio between a job's duration and the nearest duration that a timing explains, from 100 upwards."""
+    jobs = timing.weighted
+    mean_ms = jobs.run_ms // jobs.count
+    # Until the fixed part is measured, it can be anything from none to all of a job.
+    fixed_parts_ms = (0, mean_ms) if timing.fixed_ms is None else (min(timing.fixed_ms, mean_ms),)
+    durations_ms = [part_ms + (mean_ms - part_ms) * sample.size * jobs.count // jobs.size for part_ms in fixed_parts_ms]
+    expected_ms = min(max(sample.run_ms, min(durations_ms)), max(durations_ms))
+    shorter_ms, longer_ms = sorted((expected_ms + JITTER_MS, sample.run_ms + JITTER_MS))
+    return 100 * longer_ms // shorter_ms
 
 
 def get_selfplay_fixed_ms(timings: PipelineTimings) -> int:

@@ -12,6 +12,7 @@ from statemachine.accounting.durations import (
     get_selfplay_fixed_ms,
 )
 from statemachine.accounting.program_limits import limit_job_games
+from statemachine.accounting.speed_groups import find_group, find_own_group
 from statemachine.schema.timings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -24,14 +25,6 @@ MAX_JOB_GAMES = 100_000
 PROBE_INTERVAL = 31
 #: The ratio between the sizes of a regular job and of a probe.
 PROBE_RATIO = 8
-
-
-def estimate_selfplay_duration(state: State, key: str, device: str) -> DurationEstimate | None:
-    """Return the estimate for a config's self-play on a device type, or None if no job has completed there."""
-    row = state.timings.get(key)
-    if row is None or device not in row.selfplay:
-        return None
-    return estimate_duration(row.selfplay[device], get_selfplay_fixed_ms(row))
 
 
 def count_games_allowed_by_age(state: State, key: str) -> int:
@@ -52,16 +45,20 @@ def count_regular_job_games(state: State, key: str, estimate: DurationEstimate, 
     return limit_job_games(state, key, min(estimate.estimate_size(job_ms), max_games))
 
 
-def choose_job_games(state: State, key: str, config: GameConfig, device: str, item_seq: int) -> int:
-    """Return the number of games of the next job on a device type."""
+def choose_job_games(state: State, key: str, config: GameConfig, device: str, node: str, item_seq: int) -> int:
+    """Return the number of games of the next job on a device of a node."""
     selfplay, job_ms = config.selfplay, config.selfplay.job_ms
     if not job_ms and not config.training.is_automatic("games_per_job"):
         return selfplay.games_per_job
-    estimate = estimate_selfplay_duration(state, key, device)
-    if estimate is None:
+    row = state.timings.get(key)
+    timing = row.selfplay.get(find_group(row, device, node)) if row is not None else None
+    if row is None or timing is None:
         return max(selfplay.games_per_job // PROBE_RATIO, 1) if job_ms else selfplay.games_per_job
+    estimate = estimate_duration(timing, get_selfplay_fixed_ms(row))
     games = count_regular_job_games(state, key, estimate, job_ms)
-    timing = state.timings[key].selfplay[device]
+    if job_ms and device in (row.speed_groups or {}) and not find_own_group(row, device, node):
+        # The new node may be much slower than the others of its type.
+        return max(games // PROBE_RATIO, 1)
     # A probe would delay the first model of a config whose jobs have a fixed number of games so far.
     may_probe = bool(job_ms) or state.totals[key].training_jobs > 0
     needs_contrast = timing.fixed_ms is None and games < MIN_SIZE_RATIO * timing.smallest.size
@@ -76,7 +73,7 @@ def _choose_probe_games(timing: Timing, regular_games: int) -> int:
     return max(min(regular_games // PROBE_RATIO, timing.smallest.size), 1)
 
 
-def estimate_playing_ms(state: State, key: str, config: GameConfig, device: str, run_ms: int) -> int:
+def estimate_playing_ms(state: State, key: str, config: GameConfig, device: str, node: str, run_ms: int) -> int:
     """Return the duration by which a self-play job's speed compares with that of other jobs, or 0 if there is none.
 
     Jobs lengthen while more of them are tried on one GPU, so their start-up would decide how many may share it.
@@ -86,6 +83,7 @@ def estimate_playing_ms(state: State, key: str, config: GameConfig, device: str,
     row = state.timings.get(key)
     if row is None or all(timing.fixed_ms is None for timing in row.selfplay.values()):
         return 0
-    fixed_ms = row.selfplay[device].fixed_ms if device in row.selfplay else None
+    group = find_group(row, device, node)
+    fixed_ms = row.selfplay[group].fixed_ms if group in row.selfplay else None
     playing_ms = run_ms - (get_selfplay_fixed_ms(row) if fixed_ms is None else fixed_ms)
     return playing_ms if 2 * playing_ms >= run_ms else 0

@@ -29,6 +29,8 @@ from statemachine.types import Params
 
 #: The value of the `games` parameter that selects the number of games from the device's speed.
 AUTO = "auto"
+#: The device of a job without a GPU.
+CPU_DEVICE = "cpu"
 #: Number of recent jobs over which the median speed is computed.
 MAX_JOBS = 5
 #: Maximum number of rows in a bounded table. A new row then evicts the least recently written row.
@@ -68,7 +70,7 @@ def job_device_name(state: State, peer: str, gpus: tuple[str, ...], claim: str) 
         return f"worker {peer}"
     node = state.peers.get(peer)
     if node is None or not gpus:
-        return "cpu"
+        return CPU_DEVICE
     return next((gpu.name for gpu in node.facts.gpus if gpu.uuid == gpus[0]), "gpu")
 
 
@@ -77,7 +79,7 @@ def median_games_per_hour(row: Speed | None) -> int:
     return median_high(row.games_per_hour) if row else 0
 
 
-def choose_games_per_job(txn: Txn, item: Work, device: str, sharers: int) -> int | UnsetType:
+def choose_games_per_job(txn: Txn, item: Work, device: str, node: str, sharers: int) -> int | UnsetType:
     """Return the number of games for a job that is about to be assigned, or UNSET if the item specifies the number."""
     spec = item.spec
     if spec.params.get("games") != AUTO or not txn.cluster.supports(SPEED_MEASUREMENT):
@@ -87,7 +89,7 @@ def choose_games_per_job(txn: Txn, item: Work, device: str, sharers: int) -> int
         return DEFAULT_GAMES
     selfplay = config.selfplay
     if config.training.is_independent and spec.work_type == "selfplay":
-        games = job_sizes.choose_job_games(txn.state, spec.config, config, device, item.seq)
+        games = job_sizes.choose_job_games(txn.state, spec.config, config, device, node, item.seq)
         return limit_job_games(txn.state, spec.config, games)  # The limit also applies to a probe.
     if not selfplay.job_ms:
         return selfplay.games_per_job
@@ -123,7 +125,7 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
         return
     device = job_device_name(txn.state, job.peer, job.gpus, job.claim)
     if config.training.is_independent and job.work_type == "selfplay":
-        duration_ms = job_sizes.estimate_playing_ms(txn.state, job.config, config, device, duration_ms)
+        duration_ms = job_sizes.estimate_playing_ms(txn.state, job.config, config, device, job.peer, duration_ms)
         if not duration_ms:
             return
     key = speed_key(job.work_type, job.config, device, sharer_count)

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from statistics import median_low
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.accounting import speeds
-from statemachine.accounting.durations import add_sample, estimate_duration, get_selfplay_fixed_ms
+from statemachine.accounting import speed_groups, speeds
+from statemachine.accounting.durations import (
+    MAX_DEVIATION_PERCENT,
+    add_sample,
+    estimate_duration,
+    estimate_load_ms,
+    get_selfplay_fixed_ms,
+    measure_deviation_percent,
+)
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import INDEPENDENT_STAGES
+from statemachine.feature_levels import INDEPENDENT_STAGES, SPEED_GROUPS, TRAINING_OVERHEAD
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.gate_role import is_gate_required
 from statemachine.origins import get_item_origin
@@ -24,9 +33,11 @@ from statemachine.work import chains
 GAMES, STEPS = "games", "steps"
 #: Each training job reduces the accounts by one part in this many, so they cover about this many generations.
 ACCOUNTED_GENERATIONS = 16
-#: The longest start-up of training. A longer fixed part is work, such as a fixed number of optimizer steps.
+#: The metric in which a trainer reports how long it has loaded its window.
+LOAD_METRIC = "load_seconds"
+#: The longest start-up of a stage of training, without loading and uploading. A longer fixed part is work.
 MAX_TRAINING_START_MS = 120_000
-#: Maximum number of device types per config. Each external worker counts as a device type.
+#: Maximum number of speed groups per config. Each external worker counts as a group.
 MAX_DEVICES = 32
 _MATCH_PURPOSES = frozenset({Purpose.BASELINE_CHECK, Purpose.GATING, Purpose.REGRESSION_CHECK, Purpose.RATING})
 
@@ -58,7 +69,7 @@ def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, sta
     # Of the jobs that share a GPU, the first is alone at its start, and the last is alone at its end.
     sharers = max(job.sharers or 1, speeds.count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job))
     devices = max(len(job.gpus), 1) * job.needs.nodes
-    duration_ms = sample.prepare_ms + sample.run_ms
+    duration_ms = sample.prepare_ms + (sample.load_ms or 0) + sample.run_ms
     return TimeAccount(
         account.machine_ms + duration_ms * devices // sharers,
         account.start_ms + min(start_ms, duration_ms) * devices // sharers,
@@ -69,14 +80,17 @@ def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, sta
 def _add_selfplay_job(txn: Txn, row: PipelineTimings, job: Job) -> PipelineTimings:
     device = speeds.job_device_name(txn.state, job.peer, job.gpus, job.claim)
     sample = _measure_jobs([job], job.counts[GAMES])
-    timing = _update_timing(txn, row.selfplay.get(device), job, sample, GAMES)
+    if txn.cluster.supports(SPEED_GROUPS) and _is_measurable(job) and not job.claim:
+        row = speed_groups.assign_node_to_group(txn.state, row, device, job.peer, sample)
+    group = speed_groups.find_group(row, device, job.peer)
+    timing = _update_timing(txn, row.selfplay.get(group), job, sample, GAMES)
     start_ms = _estimate_start_ms(row, timing)
-    others = sorted((other.at_ms, name) for name, other in row.selfplay.items() if name != device)
-    by_device = {name: row.selfplay[name] for _, name in others[1 - MAX_DEVICES :]}
+    others = sorted((other.at_ms, name) for name, other in row.selfplay.items() if name != group)
+    by_group = {name: row.selfplay[name] for _, name in others[1 - MAX_DEVICES :]}
     if timing is not None:
-        by_device[device] = timing
+        by_group[group] = timing
     account = _charge_job(txn, row.selfplay_time, job, sample, start_ms, sample.size)
-    return replace(row, selfplay=dict(sorted(by_device.items())), selfplay_time=account)
+    return replace(row, selfplay=dict(sorted(by_group.items())), selfplay_time=account)
 
 
 def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work) -> PipelineTimings:
@@ -98,19 +112,54 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
     upload_ms = sum(job.finished_at_ms - job.output_upload.started_at_ms for job in jobs if job.output_upload)
     sample = replace(sample, prepare_ms=sample.prepare_ms + upload_ms, run_ms=sample.run_ms - upload_ms)
     job = state.jobs[training.job]
+    if unit == STEPS and txn.cluster.supports(TRAINING_OVERHEAD):
+        sample = _separate_load_time(sample, job)
+    row = replace(speed_groups.forget_departed_nodes(state, row), training_upload_ms=upload_ms or UNSET)
     # A stopped job has done an unknown part of its work.
-    timing = row.training if job.actual is Actual.STOPPED else _update_timing(txn, row.training, job, sample, unit)
-    start_ms = min(_estimate_start_ms(row, timing), MAX_TRAINING_START_MS * len(items) + upload_ms)
+    if _is_measurable(job) and job.actual is not Actual.STOPPED:
+        row = _add_training_sample(txn, row, job.peer, sample, unit)
+    if txn.cluster.supports(TRAINING_OVERHEAD):
+        start_ms = estimate_training_start_ms(row, len(items)) + (sample.load_ms or 0)
+    else:
+        start_ms = min(_estimate_start_ms(row, row.training), MAX_TRAINING_START_MS * len(items) + upload_ms)
     return replace(
         row,
-        training=timing,
-        training_upload_ms=upload_ms or UNSET,
         selfplay_time=_age_account(row.selfplay_time),
         training_time=_charge_job(txn, _age_account(row.training_time), job, sample, start_ms, 1),
         required_match_time=_age_account(row.required_match_time),
         routine_match_time=_age_account(row.routine_match_time),
         rating_time=_age_account(row.rating_time),
     )
+
+
+def _separate_load_time(sample: JobSample, job: Job) -> JobSample:
+    """The window grows together with the steps, so jobs of different sizes cannot reveal the time for loading it."""
+    seconds, _, _ = job.metrics.get(LOAD_METRIC, "").partition(".")
+    load_ms = 1_000 * int(seconds[:18]) if seconds.isdecimal() else 0
+    return replace(sample, run_ms=sample.run_ms - load_ms, load_ms=load_ms) if 0 < load_ms < sample.run_ms else sample
+
+
+def _add_training_sample(txn: Txn, row: PipelineTimings, node: str, sample: JobSample, unit: str) -> PipelineTimings:
+    timing = row.training
+    if txn.cluster.supports(SPEED_GROUPS) and node != row.training_node:
+        row = replace(row, training_node=node)
+        if timing is not None and measure_deviation_percent(timing, sample) > MAX_DEVIATION_PERCENT:
+            timing = None  # Training stays on its new node, so the speed of the previous node no longer matters.
+    return replace(row, training=add_sample(timing, sample, unit, txn.now_ms))
+
+
+def estimate_training_start_ms(row: PipelineTimings, stage_count: int) -> int:
+    """Return the time in which the stages of one training job start, and upload their results."""
+    timing = row.training
+    if timing is None:
+        return 0
+    start_ms = _estimate_start_ms(row, timing) - estimate_load_ms(timing)
+    if timing.unit != STEPS:
+        # This trainer chooses its own steps, and a fixed number of them would look like start-up. The config's
+        # self-play shows how long its programs really take to start.
+        prepare_ms = median_low(sample.prepare_ms for sample in timing.recent)
+        start_ms = min(start_ms, prepare_ms + stage_count * get_selfplay_fixed_ms(row))
+    return min(start_ms, stage_count * MAX_TRAINING_START_MS + (row.training_upload_ms or 0))
 
 
 def _age_account(account: TimeAccount) -> TimeAccount:
@@ -136,8 +185,12 @@ def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Wor
 
 
 def _update_timing(txn: Txn, timing: Timing | None, job: Job, sample: JobSample, unit: str) -> Timing | None:
-    """Add a job's sample, unless the job has repeated or skipped a part of its work."""
-    return timing if job.restarts or job.resumed else add_sample(timing, sample, unit, txn.now_ms)
+    return add_sample(timing, sample, unit, txn.now_ms) if _is_measurable(job) else timing
+
+
+def _is_measurable(job: Job) -> bool:
+    """Return whether a job has neither repeated nor skipped a part of its work."""
+    return not job.restarts and not job.resumed
 
 
 def _estimate_start_ms(row: PipelineTimings, timing: Timing | None) -> int:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS
+from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS, SPEED_GROUPS, TRAINING_OVERHEAD
 from statemachine.schema.program_limits import ProgramLimits
 from statemachine.versioned_structs import SinceLevel
 
@@ -20,6 +20,8 @@ class JobSample(Struct, frozen=True, gc=False):
     prepare_ms: int
     #: The rest of the time until the job's result.
     run_ms: int
+    #: The time in which a trainer with a step schedule loaded its window. It is not part of `run_ms`.
+    load_ms: Annotated[int | UnsetType, SinceLevel(TRAINING_OVERHEAD)] = UNSET
 
 
 class WeightedJobs(Struct, frozen=True, gc=False):
@@ -59,7 +61,7 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     """The measurements of the pipeline jobs of one config or branch."""
 
     config: str
-    #: By device: the name of a GPU, `cpu`, or `worker NAME`.
+    #: By speed group. The first group of a device has its name: that of a GPU, `cpu`, or `worker NAME`.
     selfplay: dict[str, Timing] = {}
     #: A training job, together with its stages before and after training.
     training: Timing | None = None
@@ -74,6 +76,10 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     #: How long the last generation waited for the second copy of its model and its training state.
     training_upload_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
     limits: Annotated[ProgramLimits | UnsetType, SinceLevel(PROGRAM_LIMITS)] = UNSET
+    #: The key in `selfplay`, by device and node.
+    speed_groups: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
+    #: The node of the latest job in `training`.
+    training_node: Annotated[str | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
 
     @property
     def accounts(self) -> tuple[TimeAccount, ...]:

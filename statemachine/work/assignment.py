@@ -212,7 +212,8 @@ def create_fenced_job(
     sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus)
     games: int | UnsetType = UNSET
     if "games" in spec.params:
-        games = speeds.choose_games_per_job(txn, item, speeds.job_device_name(txn.state, peer, gpus, claim), sharers)
+        device = speeds.job_device_name(txn.state, peer, gpus, claim)
+        games = speeds.choose_games_per_job(txn, item, device, peer, sharers)
     version: str | UnsetType = UNSET
     if item.reproduces and item.reproduces.version:
         version = item.reproduces.version

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import islice
@@ -22,17 +21,18 @@ from executors.types import MAX_BATCH_FILES
 from statemachine.queries import ResolvedInput, resolve_input
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import Peer
-from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.project_versions import programs_missing_on_nodes
+from statemachine.work.training_nodes import (
+    could_run_stage_when_idle,
+    find_previous_node,
+    get_work_type_that_reads_games,
+)
 from statemachine.work.window import totals_with_shared_games, trainable_game_files
 from statemachine.work.window_size import count_window_games
 
 log = logging.getLogger(__name__)
 
-#: The number of a config's newest models from whose training nodes the next one is predicted.
-RECENT_MODELS = 3
 #: Games are prefetched only while the store stays below this fraction of its quota. Eviction frees space down to 95 %.
 QUOTA_FRACTION = 0.9
 #: A prefetch stays above the low-disk threshold by this fraction of it, so that the node keeps accepting jobs.
@@ -41,39 +41,18 @@ DISK_MARGIN_FRACTION = 0.25
 CHECKS_PER_STORAGE_CHECK = 10
 
 
-def _get_stage_that_reads_games(config: GameConfig) -> tuple[str, Stage]:
-    """Return the work type and the stage of the first preprocessing step, or else of training."""
-    return (config.steps[0].name, config.steps[0].stage) if config.steps else ("training", config.training.stage)
-
-
 def _could_read_games_when_idle(state: State, key: str, config: GameConfig, peer: Peer) -> bool:
-    work_type, stage = _get_stage_that_reads_games(config)
-    missing_programs = programs_missing_on_nodes(state, stage.template, key)
-    needs = state.resource_needs(stage)
-    return find_placement_obstacle(peer, work_type, needs, (), state.limits, missing_programs) is None
-
-
-def _find_node_that_read_games(state: State, config: GameConfig, digest: str) -> str:
-    """Return the node that read the games from which a model was trained, or an empty string if it is unknown."""
-    if not config.steps:
-        derivation = state.derivations.get(digest)
-        return derivation.node if derivation is not None and derivation.window is not None else ""
-    item = state.work.get(f"{state.models[digest].work}-{config.steps[0].name}")
-    job = state.jobs.get(item.job) if item is not None else None
-    return job.peer if job is not None else ""
+    return could_run_stage_when_idle(state, key, config, get_work_type_that_reads_games(config), peer)
 
 
 def predict_training_node(state: State, key: str, config: GameConfig) -> str | None:
     """Return the node that will probably read a config's games next, or None if nothing favours one node.
 
-    That is the suitable node that read them for most of the recent models, or else the only suitable node.
+    That is the previous node, which the scheduler prefers, or else the only suitable node.
     """
+    if previous_node := find_previous_node(state, key, config, get_work_type_that_reads_games(config)):
+        return previous_node
     is_suitable = partial(_could_read_games_when_idle, state, key, config)
-    recent_models = islice(reversed(state.index.models.get(key, ())), RECENT_MODELS)
-    recent_nodes = Counter(_find_node_that_read_games(state, config, digest) for _, digest in recent_models)
-    for name, _ in recent_nodes.most_common():
-        if name in state.peers and is_suitable(state.peers[name]):
-            return name
     suitable_nodes = list(islice(filter(is_suitable, state.peers.values()), 2))
     return suitable_nodes[0].peer if len(suitable_nodes) == 1 else None
 

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
+from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
 from ringrift_cluster.controllers.training.selfplay_limits import (
-    compute_mean_games_per_job,
     compute_selfplay_job_limit,
     count_games_waiting_for_training,
     fills_cluster,
@@ -113,7 +113,7 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         if config.selfplay.stock:
             configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
-    games_per_job = compute_mean_games_per_job(state)
+    games_per_job = compute_mean_games_per_job(state, nodes)
     for needs, group in configs_by_needs.items():
         limits = {}
         for key, config in group.items():

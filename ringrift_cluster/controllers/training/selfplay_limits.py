@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from statistics import mean
 
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
 from ringrift_cluster.controllers.obstacles import (
@@ -16,34 +15,11 @@ from ringrift_cluster.controllers.obstacles import (
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure, is_export_failing
 from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
 from statemachine import generated_ids, queries
-from statemachine.accounting.job_sizes import count_regular_job_games, estimate_selfplay_duration
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window import select_training_window, totals_with_shared_games
-
-
-def compute_mean_games_per_job(state: State) -> dict[str, float]:
-    """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
-    games: dict[str, list[int]] = {}
-    for names in state.index.live_jobs.values():
-        for name in names:
-            job = state.jobs[name]
-            if job.games:
-                games.setdefault(job.config, []).append(job.games)
-    mean_games = {key: sum(counts) / len(counts) for key, counts in games.items()}
-    return mean_games | _estimate_games_of_next_jobs(state)
-
-
-def _estimate_games_of_next_jobs(state: State) -> dict[str, float]:
-    """Return the size of each config's next job. Running jobs can be probes, or have an earlier size."""
-    games: dict[str, float] = {}
-    for key, config in state.configs().items():
-        if config.training.is_independent and (row := state.timings.get(key)) and row.selfplay:
-            estimates = filter(None, (estimate_selfplay_duration(state, key, device) for device in row.selfplay))
-            games[key] = mean(count_regular_job_games(state, key, entry, config.selfplay.job_ms) for entry in estimates)
-    return games
 
 
 def compute_selfplay_job_limit(

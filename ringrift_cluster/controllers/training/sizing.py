@@ -18,14 +18,14 @@ from collections.abc import Mapping
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
-from ringrift_cluster.controllers.training.throughput import SelfplayFleet, Trainer
-from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
-from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
+from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
+from ringrift_cluster.controllers.training.throughput import Trainer
+from statemachine.accounting.durations import estimate_duration, estimate_load_ms, get_selfplay_fixed_ms
 from statemachine.accounting.job_sizes import count_games_allowed_by_age
 from statemachine.accounting.pause_limits import measure_use
 from statemachine.commands import Command
 from statemachine.commands.configs import LimitKind, ResizeConfig
-from statemachine.jobs.timings import MAX_TRAINING_START_MS
+from statemachine.jobs.timings import estimate_training_start_ms
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -43,6 +43,10 @@ MIN_JOBS_PER_GENERATION = 2
 MIN_COMPLETION_INTERVAL_MS = 200
 #: The share of a mature config's machine time for the start-up of training and of the required matches.
 GENERATION_START_SHARE = 0.022
+#: The share for loading the training window.
+GENERATION_LOAD_SHARE = 0.04
+#: A generation that filled the window would enlarge the window, and so could never hide the time for loading it.
+MIN_GENERATIONS_PER_WINDOW = 2
 #: Hiding the start-up does not lengthen a generation beyond this time, on the config's share of the machines.
 MAX_GENERATION_MS = 7_200_000
 #: A branch, or a member of a population, has time for at least this many generations.
@@ -60,18 +64,13 @@ TRAINING_MARGIN = 3
 def resize_configs(state: State) -> list[Command]:
     """Adjust the jobs, the generations and the lead of self-play to the measured speeds of the current machines."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
-    keys = [key for key, config in configs.items() if config.training.is_independent and key in state.timings]
-    if not keys:
-        return []
-    nodes = get_node_cache(state)
-    nodes.refresh(state)
     shares = compute_machine_shares(state, configs)
     commands: list[Command] = []
-    for key in keys:
-        if state.find_owner_of_sizes(key) != key:
+    for key, fleet in measure_selfplay_fleets(state).items():
+        if key not in configs or state.find_owner_of_sizes(key) != key:
             continue
         current = state.sizes[key].sizes if key in state.sizes else Sizes()
-        sizes = _choose_sizes(state, key, current, nodes, shares[key])
+        sizes = _choose_sizes(state, key, current, fleet, shares[key])
         if sizes != current:
             commands.append(ResizeConfig(key, sizes))
     return commands
@@ -89,19 +88,23 @@ def compute_machine_shares(state: State, configs: Mapping[str, GameConfig]) -> d
     return {key: weight / sum(pool.values()) for pool in weights.values() for key, weight in pool.items()}
 
 
-def _choose_sizes(state: State, key: str, current: Sizes, nodes: NodeCache, share: float) -> Sizes:
+def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, share: float) -> Sizes:
     config = state.stored_configs[key]
-    fleet = throughput.measure_selfplay_fleet(state, key, config, nodes)
-    if fleet is None:
-        return current
-    growth_games = min(count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key))
+    machine_rate = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
+    growth_games = min(
+        count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key, machine_rate)
+    )
     busy_part = min(share, (current.usable_jobs or fleet.slots) / fleet.slots)
     job_games = growth_games / max(busy_part * fleet.slots, MIN_JOBS_PER_GENERATION)
     job_ms = _choose_job_ms(state, key, current, fleet, job_games)
     fleet_rate = fleet.estimate_games_per_ms(job_ms)
     training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
     # While the trainer runs, the config has fewer machines for self-play.
-    rate_beside_training = fleet_rate * max(share - training_slots / fleet.slots, 0)
+    other_slots = fleet.slots - training_slots
+    slot_rate = fleet_rate / fleet.slots
+    if other_slots > 0:
+        slot_rate = fleet.estimate_games_per_ms(job_ms, training_slots) / other_slots
+    rate_beside_training = slot_rate * max(share * fleet.slots - training_slots, 0)
     steps_percent = _choose_steps_percent(state, key, current, rate_beside_training)
     trainer = throughput.measure_trainer(state, key, config, state.totals[key], steps_percent)
 
@@ -112,14 +115,15 @@ def _choose_sizes(state: State, key: str, current: Sizes, nodes: NodeCache, shar
     usable_jobs = math.inf
     if trainer is not None and trainer.is_limit_known:
         # Self-play that takes turns with training on the same machines needs all of them during its turn.
-        usable_jobs = fleet.slots * trainer.max_games_per_ms / fleet_rate + training_slots
+        usable_jobs = trainer.max_games_per_ms / slot_rate + training_slots
     usable_part = min(usable_jobs / fleet.slots, 1)
     games_in_flight = fleet.count_games_in_flight(job_ms)
     games_between = initial_games = config.training.games_between
     lead_games = games_in_flight * (usable_part + 1 / fleet.slots)
     if trainer is not None:
-        games = min(_count_games_to_hide_starts(state, key, trainer), growth_games)
-        games = min(games, fleet_rate * share * MAX_GENERATION_MS)
+        games = _count_games_to_hide_starts(state, key, machine_rate)
+        games = max(games, _count_games_to_hide_loading(state, key, trainer, machine_rate))
+        games = min(games, growth_games, fleet_rate * share * MAX_GENERATION_MS)
         games = min(max(games, games_in_flight * min(share, usable_part)), trainer.max_games)
         games_between = _settle(current.games_between or initial_games, max(games, initial_games))
         if games_between > max(GROWTH_FACTOR * trainer.max_games, initial_games):
@@ -174,12 +178,7 @@ def _is_near_limit(state: State, key: str) -> bool:
     )
 
 
-def _estimate_games_per_machine_ms(state: State, key: str) -> float:
-    account = state.timings[key].selfplay_time
-    return account.count_milli / 1_000 / max(account.machine_ms, 1)
-
-
-def _count_games_allowed_by_budgets(state: State, key: str) -> float:
+def _count_games_allowed_by_budgets(state: State, key: str, games_per_machine_ms: float) -> float:
     """Return the largest generation with which the running branches of a config's family train often enough."""
     root = state.index.root_config(key)
     branches = [row for row in state.index.branches.get(root, {}).values() if row.status is BranchStatus.RUNNING]
@@ -188,20 +187,34 @@ def _count_games_allowed_by_budgets(state: State, key: str) -> float:
     budgets_ms += [population.spec.machine_ms // len(population.spec.members) for population in populations]
     if not budgets_ms:
         return math.inf
-    return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * _estimate_games_per_machine_ms(state, key)
+    return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * games_per_machine_ms
 
 
-def _count_games_to_hide_starts(state: State, key: str, trainer: Trainer | None) -> float:
+def _count_games_to_hide_starts(state: State, key: str, games_per_machine_ms: float) -> float:
     """Return the size of a generation in which starting its training and its matches takes only a small share."""
     timings = state.timings[key]
     generations = timings.training_time.count_milli / 1_000
-    if trainer is None or not generations:
+    if not generations:
         return 0
-    needs = state.resource_needs(state.stored_configs[key].training.stage)
-    max_start_ms = MAX_TRAINING_START_MS + (timings.training_upload_ms or 0)
-    training_ms = min(trainer.start_ms, max_start_ms) * max(needs.gpus, 1) * needs.nodes
+    config = state.stored_configs[key]
+    stage_count = len(config.steps) + 1 + len(config.after_training)
+    training_ms = estimate_training_start_ms(timings, stage_count) * _count_training_devices(state, key)
     start_ms = training_ms + timings.required_match_time.start_ms / generations
-    return start_ms / GENERATION_START_SHARE * _estimate_games_per_machine_ms(state, key)
+    return start_ms / GENERATION_START_SHARE * games_per_machine_ms
+
+
+def _count_games_to_hide_loading(state: State, key: str, trainer: Trainer, games_per_machine_ms: float) -> float:
+    """Return the size of a generation in which loading the window takes only a small share."""
+    timing = state.timings[key].training
+    load_ms = estimate_load_ms(timing) * _count_training_devices(state, key) if timing is not None else 0
+    return min(
+        load_ms / GENERATION_LOAD_SHARE * games_per_machine_ms, trainer.window_games / MIN_GENERATIONS_PER_WINDOW
+    )
+
+
+def _count_training_devices(state: State, key: str) -> int:
+    needs = state.resource_needs(state.stored_configs[key].training.stage)
+    return max(needs.gpus, 1) * needs.nodes
 
 
 def _choose_steps_percent(state: State, key: str, current: Sizes, games_per_ms: float) -> int:

@@ -1,18 +1,15 @@
-"""Estimates how fast the current machines play a config's games, and how fast its trainer consumes them."""
+"""Estimates how fast a config's trainer consumes games."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter
 from dataclasses import dataclass
 
 from msgspec import structs
 
+from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
-from ringrift_cluster.scheduler.node_cache import NodeCache
-from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
-from statemachine.accounting.job_sizes import count_regular_job_games, estimate_selfplay_duration
-from statemachine.accounting.speeds import job_device_name
+from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
@@ -23,60 +20,6 @@ from statemachine.work.window_size import count_trainable_games, count_window_ga
 MAX_TRAINING_WORK_SHARE = 0.9
 #: A generation can exceed its planned size by this factor, because jobs finish in bursts.
 GENERATION_MARGIN = 1.3
-
-
-@dataclass(frozen=True, slots=True)
-class SelfplayFleet:
-    """The machines that can play a config's games. A slot runs one job."""
-
-    state: State
-    key: str
-    #: The number of slots of each device type, with the duration of a job there.
-    devices: list[tuple[int, DurationEstimate]]
-    #: The number of GPUs with these slots.
-    gpus: int
-
-    @property
-    def slots(self) -> int:
-        return sum(slots for slots, _ in self.devices)
-
-    @property
-    def start_ms(self) -> float:
-        return sum(slots * estimate.start_ms for slots, estimate in self.devices) / self.slots
-
-    def count_games_in_flight(self, job_ms: int) -> int:
-        """Return the games of one job on every slot."""
-        return sum(slots * self._count_job_games(estimate, job_ms) for slots, estimate in self.devices)
-
-    def estimate_games_per_ms(self, job_ms: int) -> float:
-        rate = 0.0
-        for slots, estimate in self.devices:
-            games = self._count_job_games(estimate, job_ms)
-            rate += slots * games / max(estimate.estimate_duration_ms(games), 1)
-        return rate
-
-    def _count_job_games(self, estimate: DurationEstimate, job_ms: int) -> int:
-        return count_regular_job_games(self.state, self.key, estimate, job_ms)
-
-
-def measure_selfplay_fleet(state: State, key: str, config: GameConfig, nodes: NodeCache) -> SelfplayFleet | None:
-    """Return the nodes that can run a config's self-play, or None if there are none or no job has completed yet."""
-    timings = state.timings.get(key)
-    if timings is None or not timings.selfplay:
-        return None
-    needs = state.resource_needs(config.selfplay.stage)
-    # A new device type is assumed to be like the one that has most recently completed a job.
-    latest_device = max(timings.selfplay, key=lambda device: timings.selfplay[device].at_ms)
-    slots_by_device: Counter[str] = Counter()
-    gpu_count = 0
-    for name, slots in nodes.get_selfplay_job_capacities(state, needs).items():
-        gpus = tuple(gpu.uuid for gpu in state.peers[name].facts.gpus) if needs.gpus and slots else ()
-        device = job_device_name(state, name, gpus, claim="")
-        slots_by_device[device if device in timings.selfplay else latest_device] += slots
-        gpu_count += len(gpus)
-    estimates = ((slots, estimate_selfplay_duration(state, key, device)) for device, slots in slots_by_device.items())
-    devices = [(slots, estimate) for slots, estimate in estimates if slots and estimate is not None]
-    return SelfplayFleet(state, key, devices, gpu_count) if devices else None
 
 
 def count_slots_taken_by_training(state: State, config: GameConfig, fleet: SelfplayFleet) -> float:
@@ -99,6 +42,8 @@ class Trainer:
     max_games: float
     #: False until a trainer without a step schedule has run with two sizes. Its duration may not depend on the size.
     is_limit_known: bool
+    #: The window before a large generation enlarges it.
+    window_games: int
 
     def estimate_duration_ms(self, games: float) -> float:
         return max(self.start_ms + self.game_ms * max(games, self.min_games), 1)
@@ -127,12 +72,16 @@ def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, 
     max_games /= GENERATION_MARGIN
     if timing.unit == STEPS and steps_per_game:
         estimate = estimate_duration(timing, get_selfplay_fixed_ms(state.timings[key]))
-        return Trainer(estimate.start_ms, steps_per_game * estimate.work_ms / estimate.size, 0, max_games, True)
+        return Trainer(
+            estimate.start_ms, steps_per_game * estimate.work_ms / estimate.size, 0, max_games, True, window_games
+        )
     # The whole duration counts as fixed until it is measured. Otherwise generations would never grow to show that.
     estimate = estimate_duration(timing, assumed_fixed_ms=max(sample.run_ms for sample in timing.recent))
     min_games = max(min(window_games, totals.champion_game_count), 1)
     is_limit_known = timing.fixed_ms is not None or max_games < math.inf
-    return Trainer(estimate.start_ms, estimate.work_ms / estimate.size, min_games, max_games, is_limit_known)
+    return Trainer(
+        estimate.start_ms, estimate.work_ms / estimate.size, min_games, max_games, is_limit_known, window_games
+    )
 
 
 def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) -> int:

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
+from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
 from ringrift_cluster.controllers.training.selfplay_limits import (
-    compute_mean_games_per_job,
     compute_selfplay_job_limit,
     get_usable_job_count,
 )

@@ -60,7 +60,7 @@ def list_prefetching_nodes(cluster: StateMachineCluster) -> list[str]:
         (Needs(gpus=2), True, "", []),
         (Needs(), True, "", []),
         (Needs(), True, "ac", ["c"]),
-        (Needs(), True, "cccaac", ["a"]),
+        (Needs(), True, "aac", ["c"]),
     ],
 )
 def test_at_most_one_node_prefetches(needs: Needs, enabled: bool, trainers: str, expected: list[str]) -> None:

@@ -26,6 +26,8 @@ from tests.support.state_machine import change_setting
 H100 = "NVIDIA H100 80GB HBM3"
 #: The Elo gains of the generations of a config that is past its first hour.
 ELO_GAINS = (0, 10, 20, 30)
+#: The built-in trainer does not report a shorter time for loading its window.
+MIN_REPORTED_LOAD_S = 5
 
 
 @dataclass(frozen=True)
@@ -180,6 +182,9 @@ class ThroughputSimulation(HealthyFleet):
         games, positions_per_game = sum(self._count_games_by_file(job).values()), self.costs.positions_per_game
         omitted_games = games - self.max_training_games
         metrics = {"positions": str(min(games, self.max_training_games) * positions_per_game)}
+        load_s = min(games, self.max_training_games) * self.costs.read_game_s / self._speeds[job.peer]
+        if load_s >= MIN_REPORTED_LOAD_S:
+            metrics["load_seconds"] = str(round(load_s))
         if omitted_games > 0:
             metrics["omitted_positions"] = str(omitted_games * positions_per_game)
         return replace(super()._model(job), metrics=metrics)

@@ -1,0 +1,140 @@
+"""Estimates how fast the present machines play each config's games.
+
+The automatic sizes, the limit on self-play, the autoscaler and the bottleneck all use this estimate. If one of them
+assumed other jobs than the rest, the limit would leave machines idle.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache, partial
+
+from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
+from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
+from statemachine.accounting.job_sizes import count_regular_job_games
+from statemachine.accounting.speed_groups import find_group
+from statemachine.accounting.speeds import CPU_DEVICE
+from statemachine.state import State
+from statemachine.types import Needs
+
+
+@dataclass(frozen=True, slots=True)
+class SelfplayFleet:
+    """The machines that can play a config's games. A slot runs one job."""
+
+    state: State
+    key: str
+    #: The number of slots of each speed group, with the duration of a job there.
+    groups: list[tuple[int, DurationEstimate]]
+    #: The number of GPUs with these slots.
+    gpus: int
+
+    @property
+    def slots(self) -> int:
+        return sum(slots for slots, _ in self.groups)
+
+    @property
+    def start_ms(self) -> float:
+        return sum(slots * estimate.start_ms for slots, estimate in self.groups) / self.slots
+
+    def count_games_in_flight(self, job_ms: int) -> int:
+        """Return the games of one job on every slot."""
+        return sum(slots * self._count_job_games(estimate, job_ms) for slots, estimate in self.groups)
+
+    def estimate_games_per_ms(self, job_ms: int, training_slots: float = 0) -> float:
+        """Return the rate of self-play while training occupies some slots. Training gets the fastest machines."""
+        slot_rates = [(self._estimate_slot_rate(estimate, job_ms), slots) for slots, estimate in self.groups]
+        rate = 0.0
+        for slot_rate, slots in sorted(slot_rates, reverse=True):
+            taken_slots = min(training_slots, slots)
+            training_slots -= taken_slots
+            rate += (slots - taken_slots) * slot_rate
+        return rate
+
+    def estimate_games_per_machine_ms(self, job_ms: int) -> float:
+        """Return the mean rate of one GPU, or of one slot if self-play needs no GPU."""
+        return self.estimate_games_per_ms(job_ms) / (self.gpus or self.slots)
+
+    def _estimate_slot_rate(self, estimate: DurationEstimate, job_ms: int) -> float:
+        games = self._count_job_games(estimate, job_ms)
+        return games / max(estimate.estimate_duration_ms(games), 1)
+
+    def _count_job_games(self, estimate: DurationEstimate, job_ms: int) -> int:
+        return count_regular_job_games(self.state, self.key, estimate, job_ms)
+
+
+@dataclass(frozen=True, slots=True)
+class _Capacity:
+    #: The number of slots by device type and node.
+    slots: Mapping[tuple[str, str], int]
+    gpus: int
+
+
+def measure_selfplay_fleets(state: State, nodes: NodeCache | None = None) -> dict[str, SelfplayFleet]:
+    """Return the fleet of each config with independent stages, if a present device type has completed a job.
+
+    A caller that has just refreshed the node cache passes it as `nodes`.
+    """
+    keys = [key for key, config in state.configs().items() if config.training.is_independent and key in state.timings]
+    if not keys:
+        return {}
+    if nodes is None:
+        nodes = get_node_cache(state)
+        nodes.refresh(state)
+    count_capacity = cache(partial(_count_capacity, state, nodes))
+    fleets = {}
+    for key in keys:
+        needs = state.resource_needs(state.stored_configs[key].selfplay.stage)
+        if fleet := _measure_fleet(state, key, count_capacity(needs)):
+            fleets[key] = fleet
+    return fleets
+
+
+def _count_capacity(state: State, nodes: NodeCache, needs: Needs) -> _Capacity:
+    slots_by_device: dict[tuple[str, str], int] = defaultdict(int)
+    gpu_count = 0
+    for name, slots in nodes.get_selfplay_job_capacities(state, needs).items():
+        if slots and needs.gpus:
+            gpus = state.peers[name].facts.gpus
+            gpu_count += len(gpus)
+            # The GPUs of one node can be of different types.
+            for slot in range(slots):
+                slots_by_device[gpus[slot % len(gpus)].name, name] += 1
+        elif slots:
+            slots_by_device[CPU_DEVICE, name] = slots
+    return _Capacity(slots_by_device, gpu_count)
+
+
+def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet | None:
+    row = state.timings[key]
+    slots_by_group: dict[str, int] = defaultdict(int)
+    for (device, node), slots in capacity.slots.items():
+        slots_by_group[find_group(row, device, node)] += slots
+    measured_slots = {group: slots for group, slots in slots_by_group.items() if group in row.selfplay}
+    if not measured_slots:
+        return None
+    # A new device type is assumed to be like the most common of the others.
+    largest_group = max(sorted(measured_slots), key=measured_slots.__getitem__)
+    measured_slots[largest_group] += sum(slots_by_group.values()) - sum(measured_slots.values())
+    fixed_ms = get_selfplay_fixed_ms(row)
+    groups = [(slots, estimate_duration(row.selfplay[group], fixed_ms)) for group, slots in measured_slots.items()]
+    return SelfplayFleet(state, key, groups, capacity.gpus)
+
+
+def compute_mean_games_per_job(state: State, nodes: NodeCache | None = None) -> dict[str, float]:
+    """Return the mean number of games per self-play job, for configs whose jobs are sized by node speed.
+
+    Running jobs can be probes, or have an earlier size, so they count only for a config without a measured fleet.
+    """
+    running_games: dict[str, list[int]] = {}
+    for names in state.index.live_jobs.values():
+        for name in names:
+            job = state.jobs[name]
+            if job.games:
+                running_games.setdefault(job.config, []).append(job.games)
+    mean_games = {key: sum(counts) / len(counts) for key, counts in running_games.items()}
+    for key, fleet in measure_selfplay_fleets(state, nodes).items():
+        mean_games[key] = fleet.count_games_in_flight(state.configs()[key].selfplay.job_ms) / fleet.slots
+    return mean_games
