@@ -7,6 +7,7 @@ from zlib import crc32
 import msgspec
 
 from statemachine.schema.program_limits import ProgramLimits, SizeHistory, SizeLimit
+from statemachine.settings import branches as branch_settings
 from statemachine.state import State
 from statemachine.types import Needs
 
@@ -61,7 +62,7 @@ def _compute_program_checksum(state: State, key: str, size: str) -> int:
         setting = state.settings.get(f"template/{stage.template}")
         project = state.project(template.project) if template else None
         # A branch runs the program of its parent, with the name of that parent as a further parameter.
-        params = sorted(item for item in stage.params.items() if item[0] != "config")
+        params = sorted(item for item in stage.params.items() if item[0] != branch_settings.CONFIG)
         values += [setting.value if setting else "", project.selected if project else "", params]
         values += [needs.cpu_slots, needs.gpus, needs.nodes, needs.ram_bytes, needs.vram_bytes, needs.disk_bytes]
         values += [needs.labels, needs.peers, stage.timeout_ms or state.timing.job_timeout_ms(work_type)]

@@ -10,13 +10,16 @@ from typing import Any
 
 import pytest
 
-from executors.agent.artifacts.prefetch import list_configs_to_prefetch
+from executors.agent.artifacts.prefetch import list_configs_to_prefetch, list_games_to_prefetch
 from executors.machine.disk_floor import FreeSpaceThreshold
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
+from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits
+from statemachine.schema.timings import PipelineTimings
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Needs
+from tests.statemachine.jobs.test_size_results import SizedCluster
 from tests.support import state_machine as sm
 from tests.support.state_machine import CONFIG, TEMPLATE, StateMachineCluster
 from tests.support.storage_nodes import EAGER, InProcessNetwork, StorageNode, StorageSite, run_storage_maintenance
@@ -68,6 +71,16 @@ def test_at_most_one_node_prefetches(needs: Needs, enabled: bool, trainers: str,
     for node in trainers:
         train_on(cluster, node)
     assert list_prefetching_nodes(cluster) == expected
+
+
+def test_prefetching_covers_the_grown_window_as_far_as_the_trainer_can_read() -> None:
+    cluster = SizedCluster()
+    cluster.configure(stage=Stage(TEMPLATE, needs=Needs(labels=("trainer",))))
+    cluster.apply_steps(sm.join_node("trainer", labels=("trainer",)))
+    state, digests = cluster.state, [cluster.add_games(200) for _ in range(10)][::-1]
+    assert list_games_to_prefetch(state, "trainer", {})[0] == digests[:4]
+    state.timings[CONFIG] = PipelineTimings(CONFIG, limits=ProgramLimits(memory=MemoryCapacity(300, 300, 0)))
+    assert list_games_to_prefetch(state, "trainer", {})[0] == digests[:2]
 
 
 def test_a_draining_node_stops_prefetching() -> None:

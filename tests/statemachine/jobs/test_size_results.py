@@ -239,6 +239,12 @@ def test_unread_games_are_retained_unless_self_play_has_no_limit() -> None:
     assert cluster.count_retained(totals) == 3 * 1_000
 
 
+def test_games_that_wait_for_a_blocked_trainer_are_retained_beyond_the_lead() -> None:
+    cluster = SizedCluster()
+    cluster.configure(window_growth_percent=0)
+    assert cluster.count_retained(Totals(CONFIG, games=9_000, training_jobs=1, games_at_training=1_000)) == 8_000
+
+
 def test_the_window_follows_the_memory_in_both_directions_but_no_single_report() -> None:
     cluster = SizedCluster()
     cluster.succeed(8_000, capacity=1_600)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ringrift_cluster.config.network_sizes import enlarge_network
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.experiments.growth import MAX_MODELS, grow_stalled_networks
-from ringrift_cluster.controllers.experiments.growth_rules import find_network_size
+from ringrift_cluster.controllers.experiments.growth_rules import build_catch_up_config, find_network_size
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
@@ -24,6 +24,7 @@ from statemachine.evaluation.elo import compute_rankings, get_config_match_resul
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.configs import ConfigControl
 from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits
 from statemachine.settings import Machine
 from statemachine.types import Evidence, Needs
 from tests.support.growth import ATTEMPT, DRAWS, KEY, LOSES, NETWORK, WINS, GrowingFleet, build_growing_config
@@ -44,6 +45,14 @@ def run_until_attempt_has_job(fleet):
         return any(job.config == ATTEMPT for job in fleet.list_live_jobs())
 
     fleet.run_until(has_job)
+
+
+def test_a_larger_network_takes_steps_only_for_the_games_that_fit_into_memory():
+    fleet = GrowingFleet()
+    attempt, state = fleet.run_until_attempt(), fleet.state
+    state.timings[KEY] = replace(state.timings[KEY], limits=ProgramLimits(memory=MemoryCapacity(800, 800, 0)))
+    config = build_catch_up_config(state, attempt, state.config(attempt.branch))
+    assert int(config.training.stage.params["steps"]) == 2 * 85
 
 
 def test_a_larger_network_catches_up_and_replaces_a_stalled_champion():
