@@ -105,8 +105,8 @@ def build_rating_stem(config: str, player: str, opponent: str, played_games: int
     return f"rating-{config}-{player[:12]}-{opponent}-{played_games}"
 
 
-def build_ungated_check_stem(config: str, champion: str, reference: str, played_games: int) -> str:
-    return build_rating_stem(config, champion, f"{reference[:12]}-watch", played_games)
+def build_watch_stem(config: str, model: str, reference: str, played_games: int) -> str:
+    return build_rating_stem(config, model, f"{reference[:12]}-watch", played_games)
 
 
 def build_calibration_stem(config: str, player: str, harness: str, conditions: str) -> str:

@@ -36,6 +36,7 @@ import statemachine.jobs.replacements
 import statemachine.jobs.results
 import statemachine.models.registry
 import statemachine.models.reproductions
+import statemachine.models.trends
 import statemachine.upgrades
 import statemachine.work.assignment
 import statemachine.work.config_controls

@@ -11,7 +11,11 @@ import psutil
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.monitoring.alerts import trends
-from ringrift_cluster.monitoring.alerts.rating_declines import build_decline_alerts, find_rating_decline
+from ringrift_cluster.monitoring.alerts.rating_declines import (
+    build_decline_alerts,
+    collect_configs_judged_by_trend,
+    find_rating_decline,
+)
 from ringrift_cluster.monitoring.champion_history import (
     Periods,
     rate_champions,
@@ -132,9 +136,11 @@ class HistoryRecorder:
 
     async def _compute_decline_alerts(self) -> tuple[Alarm, ...]:
         now_ms = self._replica.status().clock_ms
+        judged_configs = (await self._replica.read(collect_configs_judged_by_trend)).value
         declines = [
             await asyncio.to_thread(find_rating_decline, results, periods, ratings, now_ms)
             async for results, periods, ratings in self._iter_rated_champions()
+            if results.config not in judged_configs
         ]
         return build_decline_alerts(declines)
 

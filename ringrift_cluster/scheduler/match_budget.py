@@ -12,6 +12,7 @@ from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.gate_role import has_played_gating_games, is_gate_required
 from statemachine.models.training_line import list_models_after
+from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -42,6 +43,20 @@ def may_start_rating_games(state: State, key: str, config: GameConfig) -> bool:
     return has_rating_time_left(state, key) or may_start_routine_match(state, key, config)
 
 
+def may_start_trend_games(state: State, key: str, config: GameConfig) -> bool:
+    """Every generation adds games to the trend, so beside a gate they are limited even in lockstep."""
+    if config.gate.promote == "always":
+        return may_start_rating_games(state, key, config)
+    if not config.training.is_independent:
+        return has_match_time_left(state, key)
+    timings = state.timings.get(key)
+    # Short jobs could use the whole allowance for start-up, and no gating match would ever begin.
+    leaves_start_time = timings is None or 2 * timings.rating_time.start_ms <= _compute_max_start_ms(timings)
+    if has_rating_time_left(state, key) and (leaves_start_time or is_gate_required(state, key, config)):
+        return True
+    return may_start_routine_match(state, key, config)
+
+
 def may_start_gating_match(state: State, key: str, config: GameConfig) -> bool:
     if is_gate_required(state, key, config) or _has_last_match_promoted(state, key):
         return True
@@ -62,9 +77,14 @@ def has_match_time_left(state: State, key: str) -> bool:
     routine_ms = sum(account.machine_ms for account in routine_accounts)
     routine_start_ms = sum(account.start_ms for account in routine_accounts)
     machine_ms = sum(account.machine_ms for account in timings.accounts)
-    other_start_ms = sum(account.start_ms for account in timings.accounts) - routine_start_ms
-    max_start_ms = max(MATCH_START_SHARE * machine_ms, other_start_ms / OTHER_STARTS_PER_MATCH_START)
-    return routine_ms <= MATCH_SHARE * machine_ms and routine_start_ms <= max_start_ms
+    return routine_ms <= MATCH_SHARE * machine_ms and routine_start_ms <= _compute_max_start_ms(timings)
+
+
+def _compute_max_start_ms(timings: PipelineTimings) -> float:
+    machine_ms = sum(account.machine_ms for account in timings.accounts)
+    start_ms = sum(account.start_ms for account in timings.accounts)
+    other_start_ms = start_ms - timings.routine_match_time.start_ms - timings.rating_time.start_ms
+    return max(MATCH_START_SHARE * machine_ms, other_start_ms / OTHER_STARTS_PER_MATCH_START)
 
 
 def has_rating_time_left(state: State, key: str) -> bool:

@@ -22,6 +22,7 @@ from statemachine.models import registry as model_registry
 from statemachine.models.collapses import find_sound_model
 from statemachine.models.gate_role import uses_untested_models
 from statemachine.models.training_line import list_steps_with_state
+from statemachine.models.trends import get_trend
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.searches import SearchStatus
@@ -243,6 +244,9 @@ def _iter_tested_models(state: State) -> Iterator[tuple[str, str]]:
     for key, config in state.configs().items():
         if uses_untested_models(config) and (sound := find_sound_model(state, key)):
             yield sound.model, f"newest sound model of {key}"
+        if trend := get_trend(state, key):
+            yield trend.reference, f"reference for the strength trend of {key}"
+            yield trend.best, f"best model in the strength trend of {key}"
 
 
 def models_in_running_match_plans(state: State) -> frozenset[str]:

@@ -43,6 +43,7 @@ from statemachine.commands import (  # noqa: F401
     reviews,
     searches,
     tokens,
+    trends,
     work,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand, CommandStruct

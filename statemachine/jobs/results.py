@@ -23,6 +23,7 @@ from statemachine.feature_levels import (
     ORIGINS,
     UNRATED_EVALUATIONS,
 )
+from statemachine.models.trends import invalidate_trend_of_voided_match
 from statemachine.origins import has_purpose, is_search_evaluation
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.jobs import Job
@@ -157,6 +158,7 @@ def void_match(txn: Txn, cmd: VoidMatch) -> bool:
         gauntlets.update_gauntlet_totals(txn, match.gauntlet, match.result, -1)
     matches.void_and_subtract_match_from_totals(txn, match, cmd.reason)
     withdrawals.mark_test_of_voided_match(txn, match)
+    invalidate_trend_of_voided_match(txn, match)
     return True
 
 

@@ -1,4 +1,4 @@
-"""Detects regressions among champions that were promoted without a gating match."""
+"""Detects regressions among champions without a gating match, in a cluster that cannot store strength trends yet."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from itertools import islice, pairwise
 from typing import NamedTuple
 
 from statemachine.champions.periods import iter_line_of_champions
-from statemachine.feature_levels import CHAMPION_PERIODS
+from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS
 from statemachine.models.registry import UNGATED
 from statemachine.schema.matches import pair_key
 from statemachine.schema.models import Model
@@ -46,6 +46,8 @@ def check_ungated_champions_for_regression(
     A champion is compared with its predecessor. After a regression, later champions are compared with the model from
     before it, until one of them wins at least as many games as it loses.
     """
+    if state.cluster.supports(STRENGTH_TRENDS):
+        return None, None
     champion = state.models.get(state.index.champions.get(key, ""))
     if champion is None or champion.evidence is None or champion.evidence.kind != UNGATED:
         return None, None

@@ -9,6 +9,7 @@ Only these events change a config's line:
     an imported model or a branch is promoted  a new line starts with that model, and the previous line is kept
     one of those promotions is rolled back     the previous line becomes the current line again
     a model of the line collapses              a trainer without state returns to a sound model; see `collapses`
+    an operator rolls back a declining run     a trainer without state returns to the restored champion
     files are recovered after a restore        the pipeline's models and states regain their places
 
 A trainer with state ignores all other verdicts, because for some engines the state is the network itself. A trainer
@@ -27,8 +28,10 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from statemachine.commands.origins import Creator, Purpose
+from statemachine.commands.trends import TrendVerdict
 from statemachine.earlier_levels import training_lines as earlier_lines
 from statemachine.feature_levels import SOUND_MODELS, TRAINING_LINES
+from statemachine.models import trends
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.lineage import get_training_state_digest
@@ -304,6 +307,11 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     keeps_descendants = _trains_with_state(state, key) or (is_by_regression_check and _is_independent(state, key))
     if is_chosen and not keeps_descendants:
         _drop_descendants(txn, key, replaced, champion)
+    if cause is PeriodCause.ROLLBACK and not is_by_regression_check:
+        if trends.get_trend_with_verdict(state, key, TrendVerdict.DECLINING):
+            # The models between the two champions are part of the decline.
+            return_to_model(txn, key, champion)
+        trends.discard_trend(txn, key)
 
 
 def return_to_model(txn: Txn, key: str, digest: str) -> bool:
@@ -315,6 +323,7 @@ def return_to_model(txn: Txn, key: str, digest: str) -> bool:
     # The first step stays, because it identifies the line.
     steps = (step for step in line[:-1] if step.model not in newer_digests)
     _store_lines(txn, key, ((*steps, line[-1]), *replaced_lines))
+    trends.rewind_trend(txn, key, digest)
     return True
 
 
@@ -371,6 +380,8 @@ def _change_line(txn: Txn, key: str, lines: Sequence[Line]) -> None:
         if model is not None and model.config == key and not _has_model(lines[0], step.model):
             reject_candidate(txn, step.model, OFF_LINE)
     _store_lines(txn, key, lines, changed_seq=txn.next_seq() if previous_lines else 0)
+    if previous_lines:
+        trends.discard_trend(txn, key)
 
 
 # Branches
@@ -510,7 +521,8 @@ def _collect_models_to_return_to(state: State, row: TrainingLines) -> set[str]:
     """Return the models that stay in a line of any length. With slow progress, they can be far behind the head."""
     if not state.cluster.supports(SOUND_MODELS):
         return set()
-    return {state.index.champions.get(row.config, ""), row.sound.model if row.sound else ""}
+    champion = state.index.champions.get(row.config, "")
+    return {champion, row.sound.model if row.sound else "", row.trend.best if row.trend else ""}
 
 
 def _prune_line(state: State, line: Line, return_models: set[str]) -> Line:

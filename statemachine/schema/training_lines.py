@@ -6,7 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SOUND_MODELS
+from statemachine.commands.trends import Trend
+from statemachine.feature_levels import SOUND_MODELS, STRENGTH_TRENDS
 from statemachine.versioned_structs import SinceLevel
 
 
@@ -64,3 +65,7 @@ class TrainingLines(Struct, frozen=True, gc=False):
     collapse: Collapse | None = None
     #: The newest model that was tested as sound.
     sound: Annotated[SoundModel | UnsetType, SinceLevel(SOUND_MODELS)] = UNSET
+    #: How the strength of the current line changes.
+    trend: Annotated[Trend | UnsetType, SinceLevel(STRENGTH_TRENDS)] = UNSET
+    #: The sequence number at which `trend` last changed.
+    trend_seq: Annotated[int | UnsetType, SinceLevel(STRENGTH_TRENDS)] = UNSET

@@ -150,7 +150,7 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     #: follow the `@` in the player's name.
     harness: NamePart = "policy-only"
     #: Number of games in a new champion's regression check against its predecessor, which is restored if it is
-    #: stronger. Use 0 to disable the check.
+    #: stronger. A model plays at most as many games for the strength trend. Use 0 to disable both.
     watch_games: Annotated[Count, SinceLevel(REGRESSION_CHECKS)] = 400
     #: Maximum number of rating games per retained champion. If 0, only games against baselines are played.
     rating_games: Annotated[Count, SinceLevel(RATING_GAMES)] = 600
@@ -175,7 +175,8 @@ class Network(Struct, frozen=True, forbid_unknown_fields=True):
     #: time.
     growth: Literal["on", "off"] = "on"
     #: Promotions have stalled when this many candidates have played a gating test without a promotion. In a long run,
-    #: a quarter of all generations is required, up to four times this number.
+    #: a quarter of all generations is required, up to four times this number. The strength trend takes precedence
+    #: if it shows progress, or a plateau of at least this many generations.
     stall_candidates: Annotated[int, Meta(ge=1, le=1000)] = 5
     #: The machine time that one attempt may use, as a percentage of the machine time that the config has used before.
     attempt_percent: Annotated[int, Meta(ge=1, le=1000)] = 75

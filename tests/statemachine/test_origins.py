@@ -34,7 +34,7 @@ GENERATED_ITEMS = {
     generated_ids.build_stage_id(TRAINING, "export"): Purpose.TRAINING,
     generated_ids.build_baseline_check_id(CONFIG, DIGEST, 1): Purpose.BASELINE_CHECK,
     generated_ids.build_equal_time_test_id(CONFIG, 1, 0): Purpose.EQUAL_TIME,
-    generated_ids.build_ungated_check_stem(CONFIG, DIGEST, DIGEST, 0): Purpose.RATING,
+    generated_ids.build_watch_stem(CONFIG, DIGEST, DIGEST, 0): Purpose.RATING,
     generated_ids.build_calibration_stem(CONFIG, DIGEST, "policy-only", "v1"): Purpose.CALIBRATION,
     generated_ids.build_audit_id(DIGEST): Purpose.AUDIT,
     generated_ids.build_search_item_id("logs", 1, 2): Purpose.SEARCH,

@@ -120,6 +120,7 @@ from statemachine.commands.tokens import (
     RevokeJoinToken,
     RevokeToken,
 )
+from statemachine.commands.trends import RecordTrend, Trend, TrendFinding, TrendPoint, TrendVerdict
 from statemachine.commands.work import (
     AddWork,
     AddWork2,
@@ -148,6 +149,7 @@ from statemachine.feature_levels import (
     SEARCH_OPTIMA,
     SOUND_MODELS,
     SPEED_MEASUREMENT,
+    STRENGTH_TRENDS,
     TEST_CONDITIONS,
 )
 from statemachine.generated_ids import build_search_item_id
@@ -730,6 +732,16 @@ def _uncertain_losses(state: State, rng: random.Random) -> Iterator[Command]:
         yield ConcludeGauntlet3(name, "inconclusive", Evidence("gauntlet"), is_sound=False)
 
 
+def _trends(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(STRENGTH_TRENDS):
+        return
+    config = rng.choice(_configs(state))
+    champion, row = state.index.champions.get(config, digest_of("nothing")), state.training_lines.get(config)
+    finding = TrendFinding(rng.choice(tuple(TrendVerdict)))
+    trend = Trend(champion, 0, 1, champion, "conditions", 0, (TrendPoint(0, 1_000, -20, 900_000, 40),), finding)
+    yield RecordTrend(config, trend, (row and row.trend_seq) or 0)
+
+
 def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(ORIGINS):
         return
@@ -772,6 +784,7 @@ LEVEL_4_MAKERS = (
     _resumptions,
     _row_origins,
     _reviews,
+    _trends,
     _uncertain_losses,
     _windows,
     generate_command_runs,

@@ -11,14 +11,17 @@ from msgspec.structs import replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.network_sizes import count_weights, enlarge_network
+from ringrift_cluster.controllers.evaluation.trend_verdicts import describe_finding
 from ringrift_cluster.controllers.obstacles import are_promotions_manual
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.growth import GrowthStep, NetworkSize, StartGrowth
+from statemachine.commands.trends import TrendVerdict
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.networks import find_first_ancestor, list_growth_attempts
 from statemachine.models.training_states import uses_training_state
+from statemachine.models.trends import get_trend_with_verdict
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
 from statemachine.schema.gauntlets import GauntletStatus
@@ -138,6 +141,12 @@ def _count_unsuccessful_candidates(state: State, champion: Model) -> int:
 
 
 def _explain_missing_stall(state: State, champion: Model, network: Network, totals: Totals) -> str:
+    """The trend decides if it can. It needs many generations to show a plateau, so a young run relies on its gate."""
+    if trend := get_trend_with_verdict(state, champion.config, TrendVerdict.IMPROVING):
+        return f"the network still improves: {describe_finding(trend.finding)}"
+    plateau = get_trend_with_verdict(state, champion.config, TrendVerdict.PLATEAU)
+    if plateau is not None and plateau.generation - plateau.finding.since_generation >= network.stall_candidates:
+        return ""
     scaled_count = totals.generations // GENERATIONS_PER_STALLED_CANDIDATE
     required_count = min(max(scaled_count, network.stall_candidates), MAX_STALL_FACTOR * network.stall_candidates)
     candidate_count = _count_unsuccessful_candidates(state, champion)

@@ -2,7 +2,7 @@
 
 The games that promoted a model overestimate its strength, so the check ignores them. Each champion is checked only
 once, and a former champion is never promoted again by a gating match, so two models cannot keep replacing each other.
-A champion that was promoted without a gating match plays the same number of games, but is never rolled back.
+A champion that was promoted without a gating match is never rolled back. The strength trend reports its losses.
 """
 
 from __future__ import annotations
@@ -15,15 +15,12 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
     conclude_without_verdict,
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
-    Pairing,
-    build_check_items,
-    get_rating_game_priority,
     rated_player_name,
 )
-from ringrift_cluster.controllers.obstacles import StageObstacle
-from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
+from ringrift_cluster.controllers.evaluation.trend_games import advance_trend, queue_watch_games
+from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.match_budget import may_start_routine_match
-from statemachine import generated_ids, queries
+from statemachine import queries
 from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.models import RollbackModel
 from statemachine.commands.origins import Purpose
@@ -42,12 +39,13 @@ from statemachine.work.availability import lacks_copy_for_promotion
 
 
 def check_champion_regressions(state: State) -> list[Command]:
-    """Play each new champion against its predecessor, and roll back if the predecessor is stronger."""
+    """Measure the strength trend of each config, and roll back a new champion that is weaker than its predecessor."""
     if not state.cluster.supports(REGRESSION_CHECKS):
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():
         if config.enabled:
+            commands += advance_trend(state, key, config)
             commands += _queue_ungated_champion_check_games(state, key, config)
             commands += check_champion_for_regression(state, key, config)
     return commands
@@ -86,21 +84,9 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
 def _queue_ungated_champion_check_games(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next games from which the regression alert of a champion without a gating match is computed."""
     comparison, _ = check_ungated_champions_for_regression(state, key, config)
-    unique = generated_ids.build_unique_name(generated_ids.WATCH, key)
-    if comparison is None or comparison.is_regression or unique in state.index.unique:
+    if comparison is None or comparison.is_regression or not may_start_routine_match(state, key, config):
         return []
-    if not may_start_routine_match(state, key, config):
-        return []
-    model, reference = comparison.model.digest, comparison.reference.digest
-    series = ItemSeries(generated_ids.build_ungated_check_stem(key, model, reference, comparison.games))
-    name = choose_next_item_name(state, series)
-    if isinstance(name, StageObstacle) or not is_available(state, model) or not is_available(state, reference):
-        return []
-    player = rated_player_name(model, config)
-    opponent = rated_player_name(reference, config)
-    games = config.gate.watch_games - comparison.games
-    pairing = Pairing(key, player, opponent, games, priority=get_rating_game_priority(config))
-    return [replace(item, unique=unique) for item in build_check_items(state, pairing, Purpose.RATING, [name])]
+    return queue_watch_games(state, key, config, comparison.model.digest, comparison.reference.digest)
 
 
 def _start_regression_check(

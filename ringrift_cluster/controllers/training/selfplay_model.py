@@ -21,11 +21,11 @@ def choose_selfplay_model(state: State, key: str, config: GameConfig) -> str:
     # A model that passes its baseline check can still make the self-play program fail.
     if is_selfplay_limited_to_champion(state, key, config) or find_selfplay_failures(state, key) is not None:
         return champion
-    models = (model for model in list_models_after(state, key, champion) if _can_play(state, model))
+    models = (model for model in list_models_after(state, key, champion) if can_model_play(state, model))
     return next((model.digest for model in models if is_readable_now(state, model.digest)), champion)
 
 
-def _can_play(state: State, model: Model) -> bool:
+def can_model_play(state: State, model: Model) -> bool:
     if has_collapsed(state, model.digest) or model.failed_tests:
         return False
     if model.status is not ModelStatus.CANDIDATE:

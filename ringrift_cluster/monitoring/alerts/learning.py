@@ -11,12 +11,14 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
+from ringrift_cluster.controllers.evaluation.trend_verdicts import describe_finding
 from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.accounting.pause_limits import has_trained_last_generation
+from statemachine.commands.trends import Trend, TrendVerdict
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.regressions import check_ungated_champions_for_regression
-from statemachine.models.rejections import was_skipped
+from statemachine.models.trends import get_trend_with_verdict
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -25,7 +27,8 @@ from statemachine.state import State
 WORSE_IN_A_ROW = 3
 #: Number of consecutive training runs no better than a constant prediction that raises an alert.
 FLAT_IN_A_ROW = 5
-REJECTED_IN_A_ROW = 8
+#: Number of recent models from which the usual interval between models is taken.
+RECENT_MODELS = 8
 #: A loss is flat unless it beats a constant prediction by more than 1/N, where N is this value.
 FLAT_DIVISOR = 200
 #: Training is stalled if no model was produced for this multiple of the longest interval between recent models.
@@ -67,6 +70,7 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
             "train for fewer steps, or lower `learning_rate`"
         )
         yield WORSE_THAN_GUESSING.build_alert(len(worse), text, work_type="training")
+    yield from _find_decline_alerts(state, enabled)
     yield from _find_champion_regression_alerts(state, enabled)
     yield from _find_collapse_alerts(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
@@ -77,13 +81,31 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
         yield NOT_LEARNING.build_alert(len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
 
-REGRESSION = AlertKind(
-    "regression", "A champion that was promoted without a gating test is clearly weaker than an earlier champion."
-)
+REGRESSION = AlertKind("regression", "The recent models of a config are clearly weaker than its earlier models.")
+
+
+def _find_decline_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
+    declines = [(key, trend) for key in keys if (trend := get_trend_with_verdict(state, key, TrendVerdict.DECLINING))]
+    if declines:
+        key, trend = declines[0]
+        count = _format_config_count(len(declines), "has", "have")
+        text = f"{count} become weaker; {key}: {describe_finding(trend.finding)}"
+        yield REGRESSION.build_alert(len(declines), text, _advise_on_decline(state, key, trend), work_type="training")
+
+
+def _advise_on_decline(state: State, key: str, trend: Trend) -> str:
+    advice = "; check its loss curves, and lower the learning rate"
+    best = state.models.get(trend.best)
+    if best is None or best.digest not in state.artifacts:
+        return advice
+    advice += f". Its best model, g{best.generation}, is retained"
+    if best.status is ModelStatus.FORMER and state.configs()[key].gate.promote == "always":
+        advice += f"; to restore it, run `ringrift-node models rollback {key} g{best.generation} --reason regression`"
+    return advice
 
 
 def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
-    """Report configs without a gate whose champions have become weaker."""
+    """Report configs without a gate whose champions have become weaker, in a cluster without strength trends."""
     reviews = ((key, check_ungated_champions_for_regression(state, key, state.configs()[key])[1]) for key in keys)
     regressed = [(key, regression) for key, regression in reviews if regression is not None]
     if regressed:
@@ -99,7 +121,7 @@ def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[
         yield REGRESSION.build_alert(len(regressed), text, advice, work_type="training")
 
 
-COLLAPSE = AlertKind("collapse", "A trained model cannot play, or has clearly lost against the champion.")
+COLLAPSE = AlertKind("collapse", "A trained model cannot play, or is much weaker than the champion.")
 
 
 def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
@@ -114,7 +136,7 @@ def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
             remedy += ", and remove the damaged training states with `ringrift-node artifacts remove`"
         advice = (
             f": {summarize_error(collapse.reason)}; the champion plays all games until a later model finishes a gating "
-            f"match without a clear loss; see `ringrift-node models show {key} {name}`; if this recurs, {remedy}"
+            f"match without a large loss; see `ringrift-node models show {key} {name}`; if this recurs, {remedy}"
         )
         yield COLLAPSE.build_alert(len(collapses), text, advice, work_type="training")
 
@@ -162,15 +184,9 @@ def _find_losses_worse_than_guessing(state: State, config: str) -> tuple[str, st
 
 def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
-    models = _iterate_models_newest_first(state, config)
-    decided_models = (model for model in models if model.status is not ModelStatus.CANDIDATE and not was_skipped(model))
-    rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
-    if len(rejections) == REJECTED_IN_A_ROW and all(rejections):
-        text = (
-            f"the last {REJECTED_IN_A_ROW} candidate models were rejected; to see their scores, run "
-            f"`ringrift-node tests list --config {config}`"
-        )
-        yield Reason("rejected", REJECTED_IN_A_ROW, text)
+    if trend := get_trend_with_verdict(state, config, TrendVerdict.PLATEAU):
+        text = f"{describe_finding(trend.finding)}; lower the learning rate, or use a deeper search or a larger network"
+        yield Reason("plateau", trend.generation - trend.finding.since_generation, text)
     recent_runs = list(islice(_iterate_training_metrics(state, config), FLAT_IN_A_ROW))
     if len(recent_runs) == FLAT_IN_A_ROW and all(_is_loss_flat(metrics) for metrics in recent_runs):
         text = (
@@ -186,7 +202,7 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
             text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
             yield Reason("dead_units", dead_count, text)
     created_times_ms = [
-        model.created_at_ms for model in islice(_iterate_models_newest_first(state, config), REJECTED_IN_A_ROW)
+        model.created_at_ms for model in islice(_iterate_models_newest_first(state, config), RECENT_MODELS)
     ]
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     control = state.config_controls.get(config)

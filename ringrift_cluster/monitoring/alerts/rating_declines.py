@@ -10,8 +10,10 @@ from ringrift_cluster.monitoring.champion_history import Periods, find_position_
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import compute_ratings_relative_to
 from statemachine.models.registry import UNGATED, participant_model_digest
+from statemachine.models.trends import get_trend
 from statemachine.query_results import Alarm, Ranking
 from statemachine.schema.champions import ROLLBACK_CAUSES
+from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
 DAY_MS = 24 * 3_600_000
@@ -29,6 +31,11 @@ class RatingDecline(NamedTuple):
     config: str
     champion_elo: float
     peak_generation: int
+
+
+def collect_configs_judged_by_trend(state: State) -> set[str]:
+    """Return the configs that get the alert `regression` instead. Without a gate, healthy champions differ clearly."""
+    return {key for key, config in state.configs().items() if config.gate.promote == "always" and get_trend(state, key)}
 
 
 def find_rating_decline(

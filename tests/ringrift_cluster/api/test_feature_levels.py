@@ -30,6 +30,7 @@ from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, 
 from statemachine.commands.populations import EndRound
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, RecordSearchOptimum, StartSearch
+from statemachine.commands.trends import RecordTrend
 from statemachine.commands.work import AddWork2, AddWork3, AddWork4, CancelWork2
 from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, MACHINE_INVENTORY
 from tests.ringrift_cluster.api.conftest import CONFIG
@@ -114,6 +115,7 @@ def test_every_gated_command_has_a_description() -> None:
         ConcludeGauntlet3,
         ResizeConfig,
         SkipCandidate,
+        RecordTrend,
         ReportPeerConnection,
         *(RevokeJob, ReplaceJob, ReinstateJob),
     }

@@ -12,7 +12,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.errors import Code
-from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.models import ModelStatus
@@ -155,7 +155,7 @@ def test_a_rollback_records_the_spending_at_its_own_time():
 
 
 def test_the_line_of_champions_skips_undone_promotions():
-    cluster = start_cluster()
+    cluster = start_cluster(level=STRENGTH_TRENDS - 1)
     for name in "abc":
         promote(cluster, name, "ungated")
     roll_back(cluster, "b")

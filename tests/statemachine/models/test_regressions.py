@@ -9,7 +9,7 @@ from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.errors import Code
-from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL, UNGATED_PROMOTION
+from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL, UNGATED_PROMOTION
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.types import Evidence
 from tests.support.state_machine import (
@@ -63,7 +63,7 @@ def test_only_a_config_without_a_gate_may_promote_without_a_match() -> None:
     assert ungated().state.index.champions[CONFIG] == digest_of("b")
 
 
-@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, STRENGTH_TRENDS - 1])
 def test_a_clear_regression_alerts_until_a_champion_catches_up(level: int) -> None:
     cluster = ungated(level)
     record(cluster, "b", "a", wins=20, losses=30)
@@ -82,7 +82,7 @@ def test_a_clear_regression_alerts_until_a_champion_catches_up(level: int) -> No
     assert not has_alert(cluster)
 
 
-@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [CHAMPION_PERIODS - 1, STRENGTH_TRENDS - 1])
 def test_a_rollback_clears_the_alert(level: int) -> None:
     cluster = ungated(level)
     cluster.apply_steps(promotion("c", "b"))

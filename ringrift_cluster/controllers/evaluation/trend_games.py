@@ -1,0 +1,117 @@
+"""Plays the newest model of a config against the reference of its strength trend, and records the results."""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation.pairings import (
+    Pairing,
+    build_check_items,
+    get_head_to_head_score,
+    get_rating_game_priority,
+    rated_player_name,
+)
+from ringrift_cluster.controllers.evaluation.trend_points import add_measurement
+from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.selfplay_model import can_model_play
+from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
+from ringrift_cluster.scheduler.match_budget import may_start_trend_games
+from statemachine import generated_ids, queries
+from statemachine.commands import Command
+from statemachine.commands.origins import Purpose
+from statemachine.commands.trends import RecordTrend, Trend
+from statemachine.evaluation.samples import build_sample
+from statemachine.feature_levels import STRENGTH_TRENDS
+from statemachine.models.training_line import list_models_after
+from statemachine.schema.matches import pair_key
+from statemachine.schema.models import Model
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+
+
+def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
+    """Start a config's trend, add a model whose games are complete, or queue games. Branches have no trend."""
+    row = state.training_lines.get(key)
+    if not state.cluster.supports(STRENGTH_TRENDS) or row is None or key in state.branches:
+        return []
+    if not config.gate.watch_games or generated_ids.build_unique_name(generated_ids.WATCH, key) in state.index.unique:
+        return []
+    trend, trend_seq = row.trend or None, row.trend_seq or 0
+    if trend is None or trend.conditions != _identify_conditions(config) or not is_available(state, trend.reference):
+        new_trend = _start_trend(state, key, config, trend)
+        return [RecordTrend(key, new_trend, trend_seq)] if new_trend is not None else []
+
+    models = [model for model in list_models_after(state, key, trend.reference) if model.generation > trend.generation]
+    player = next((model for model in models if _may_play(state, key, config, model)), None)
+    if player is None:
+        return []
+    for model in reversed(models):
+        games = _count_games(state, key, config, model.digest, trend.reference)
+        if games >= config.gate.watch_games or (games and model.generation < player.generation):
+            return [RecordTrend(key, _add_model(state, key, config, trend, model), trend_seq)]
+    if not may_start_trend_games(state, key, config):
+        return []
+    return queue_watch_games(state, key, config, player.digest, trend.reference)
+
+
+def queue_watch_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> list[Command]:
+    """Queue the next job of the `watch_games` games between two models. A config has one such job at a time."""
+    unique = generated_ids.build_unique_name(generated_ids.WATCH, key)
+    if unique in state.index.unique or not is_available(state, model) or not is_available(state, reference):
+        return []
+    played_games = _count_games(state, key, config, model, reference)
+    name = choose_next_item_name(state, ItemSeries(generated_ids.build_watch_stem(key, model, reference, played_games)))
+    if isinstance(name, StageObstacle):
+        return []
+    player, opponent = rated_player_name(model, config), rated_player_name(reference, config)
+    games = config.gate.watch_games - played_games
+    pairing = Pairing(key, player, opponent, games, priority=get_rating_game_priority(config))
+    return [replace(item, unique=unique) for item in build_check_items(state, pairing, Purpose.RATING, [name])]
+
+
+def _identify_conditions(config: GameConfig) -> str:
+    """Return a fingerprint of the settings that determine how much a given difference in strength scores."""
+    conditions = (config.gate.harness, config.gate.stage.template, config.gate.stage.params)
+    return hashlib.sha256(msgspec.json.encode(conditions, order="sorted")).hexdigest()[:8]
+
+
+def _start_trend(state: State, key: str, config: GameConfig, previous: Trend | None) -> Trend | None:
+    """Prefer the best model so far as the reference, so that a restart neither hides a decline nor loses that model."""
+    choices = (previous.best if previous is not None else "", queries.champion_digest(state, key))
+    reference = next((digest for digest in choices if is_available(state, digest)), None)
+    if reference is None:
+        return None
+    generation = state.totals[key].generations
+    return Trend(reference, generation, generation, reference, _identify_conditions(config))
+
+
+def _may_play(state: State, key: str, config: GameConfig, model: Model) -> bool:
+    """Without a gate, only champions play, so that `models rollback` can restore the best model."""
+    is_champion = model.digest == queries.champion_digest(state, key)
+    is_eligible = is_champion or (config.gate.promote == "test" and can_model_play(state, model))
+    return is_eligible and is_available(state, model.digest)
+
+
+def _count_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> int:
+    _, games = get_head_to_head_score(
+        state, key, rated_player_name(model, config), rated_player_name(reference, config)
+    )
+    return games
+
+
+def _add_model(state: State, key: str, config: GameConfig, trend: Trend, model: Model) -> Trend:
+    player = rated_player_name(model.digest, config)
+    standing = state.standings[pair_key(key, player, rated_player_name(trend.reference, config))]
+    sample = build_sample(standing.tally, standing.histogram)
+    if standing.a != player:
+        sample = sample.flip_to_opponent_perspective()
+    template = state.template(config.gate.stage.template)
+    has_fair_seats = sample.group_games > 1 or (template is not None and template.seats_a is not None)
+    new_trend = add_measurement(trend, model.digest, model.generation, sample, has_fair_seats=has_fair_seats)
+    if is_available(state, model.digest):
+        return new_trend
+    # A model without a file can be neither the reference nor the best model.
+    return replace(trend, generation=new_trend.generation, points=new_trend.points, finding=new_trend.finding)
