@@ -30,6 +30,8 @@ MIN_WORK_DIVISOR = 8
 MAX_GROWTH_FACTOR = 4
 #: A job that takes over twice or under half as long as expected has run on a machine of another speed.
 MAX_DEVIATION_PERCENT = 200
+#: Until training is measured on a new node, that node may be this many times as slow as the previous node.
+MAX_NODE_SLOWDOWN = 10
 #: Reports are delayed by about this much, so the ratio of two shorter durations means little.
 JITTER_MS = 1_000
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from statistics import median_high
 
+from statemachine.accounting.durations import MAX_NODE_SLOWDOWN
+from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import ProgressGapHistory
 from statemachine.schema.jobs import Job
 from statemachine.state import State
@@ -18,6 +20,7 @@ from statemachine.txn import Txn
 MAX_GAP_SAMPLES = 15
 MIN_GAP_SAMPLES = 3
 HANG_FACTOR = 3
+NEW_NODE_HANG_FACTOR = 2 * MAX_NODE_SLOWDOWN
 
 
 def build_progress_history_key(work_type: str, config: str) -> str:
@@ -44,6 +47,21 @@ def hang_timeout_ms(pace: ProgressGapHistory | None, floor_ms: int) -> int:
     return max(HANG_FACTOR * median_high(pace.silences_ms), floor_ms)
 
 
+def _compute_training_allowance_ms(state: State, job: Job, pace: ProgressGapHistory) -> int:
+    """Return how long a trainer may take until its first progress.
+
+    The median lags when the cluster moves training to a slower node or adds steps, so the latest job is the reference.
+    """
+    row = state.timings.get(job.config)
+    if row is None or row.training is None or not row.training_node or any(job.counts.values()):
+        return 0
+    silence_ms = pace.silences_ms[-1]
+    steps = state.work[job.work].spec.params.get(STEPS, "")
+    if row.training.unit == STEPS and steps.isdecimal():
+        silence_ms = max(silence_ms * int(steps[:18]) // row.training.recent[-1].size, silence_ms)
+    return silence_ms * (HANG_FACTOR if job.peer == row.training_node else NEW_NODE_HANG_FACTOR)
+
+
 def explain_if_hung(state: State, job: Job) -> str:
     """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     if job.rank:
@@ -61,6 +79,8 @@ def explain_if_hung(state: State, job: Job) -> str:
     pace = state.paces.get(build_progress_history_key(job.work_type, job.config))
     limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < limit:
+        return ""
+    if job.work_type == "training" and stalled_ms < _compute_training_allowance_ms(state, job, pace):
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"
     return (

@@ -53,9 +53,19 @@ class SelfplayFleet:
             rate += (slots - taken_slots) * slot_rate
         return rate
 
+    def estimate_games_per_slot_ms(self, job_ms: int, training_slots: float) -> float:
+        """Return the mean rate of the slots that training leaves, or of all slots if training leaves none."""
+        taken_slots = training_slots if training_slots < self.slots else 0
+        return self.estimate_games_per_ms(job_ms, taken_slots) / (self.slots - taken_slots)
+
     def estimate_games_per_machine_ms(self, job_ms: int) -> float:
         """Return the mean rate of one GPU, or of one slot if self-play needs no GPU."""
         return self.estimate_games_per_ms(job_ms) / (self.gpus or self.slots)
+
+    def estimate_games_per_training_ms(self, job_ms: int) -> float:
+        """Return the same rate for the fastest machine, which is what the time of training costs."""
+        slot_rate = max(self._estimate_slot_rate(estimate, job_ms) for _, estimate in self.groups)
+        return slot_rate * self.slots / (self.gpus or self.slots)
 
     def _estimate_slot_rate(self, estimate: DurationEstimate, job_ms: int) -> float:
         games = self._count_job_games(estimate, job_ms)

@@ -3,7 +3,8 @@
     job          long enough to hide the start-up: five times the start-up in a young config, twenty times later,
                  and less than that if machines are lost often
     generation   at least the games of one job per slot; later also long enough to hide the start-up of training and
-                 of the matches that each generation needs. A training job takes all games that are waiting.
+                 of the matches that each generation needs, and the loading of the window. A training job takes all
+                 games that are waiting.
     steps        fewer per game if the trainer cannot keep up, down to one sample per position
     lead         enough games to keep every slot whose games the trainer can use busy while the trainer runs
 
@@ -20,9 +21,15 @@ from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
-from statemachine.accounting.durations import estimate_duration, estimate_load_ms, get_selfplay_fixed_ms
+from statemachine.accounting.durations import (
+    MAX_NODE_SLOWDOWN,
+    estimate_duration,
+    estimate_load_ms,
+    get_selfplay_fixed_ms,
+)
 from statemachine.accounting.job_sizes import count_games_allowed_by_age
 from statemachine.accounting.pause_limits import measure_use
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.configs import LimitKind, ResizeConfig
 from statemachine.jobs.timings import estimate_training_start_ms
@@ -90,20 +97,14 @@ def compute_machine_shares(state: State, configs: Mapping[str, GameConfig]) -> d
 
 def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, share: float) -> Sizes:
     config = state.stored_configs[key]
-    machine_rate = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
-    growth_games = min(
-        count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key, machine_rate)
-    )
+    growth_games = min(count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key, fleet))
     busy_part = min(share, (current.usable_jobs or fleet.slots) / fleet.slots)
     job_games = growth_games / max(busy_part * fleet.slots, MIN_JOBS_PER_GENERATION)
     job_ms = _choose_job_ms(state, key, current, fleet, job_games)
     fleet_rate = fleet.estimate_games_per_ms(job_ms)
     training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
     # While the trainer runs, the config has fewer machines for self-play.
-    other_slots = fleet.slots - training_slots
-    slot_rate = fleet_rate / fleet.slots
-    if other_slots > 0:
-        slot_rate = fleet.estimate_games_per_ms(job_ms, training_slots) / other_slots
+    slot_rate = fleet.estimate_games_per_slot_ms(job_ms, training_slots)
     rate_beside_training = slot_rate * max(share * fleet.slots - training_slots, 0)
     steps_percent = _choose_steps_percent(state, key, current, rate_beside_training)
     trainer = throughput.measure_trainer(state, key, config, state.totals[key], steps_percent)
@@ -121,14 +122,14 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     games_between = initial_games = config.training.games_between
     lead_games = games_in_flight * (usable_part + 1 / fleet.slots)
     if trainer is not None:
-        games = _count_games_to_hide_starts(state, key, machine_rate)
-        games = max(games, _count_games_to_hide_loading(state, key, trainer, machine_rate))
+        games = _count_games_to_hide_overhead(state, key, trainer, fleet, job_ms)
         games = min(games, growth_games, fleet_rate * share * MAX_GENERATION_MS)
         games = min(max(games, games_in_flight * min(share, usable_part)), trainer.max_games)
         games_between = _settle(current.games_between or initial_games, max(games, initial_games))
         if games_between > max(GROWTH_FACTOR * trainer.max_games, initial_games):
             games_between = math.ceil(max(games, initial_games))
-        training_ms = TRAINING_MARGIN * trainer.estimate_duration_ms(games_between)
+        margin = MAX_NODE_SLOWDOWN if _has_training_node_left(state, key) else TRAINING_MARGIN
+        training_ms = margin * trainer.estimate_duration_ms(games_between)
         games_during_training = min(fleet_rate * training_ms, trainer.largest_generation)
         lead_games += max(games_during_training - games_between, 0)
     return Sizes(
@@ -140,6 +141,15 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         usable_jobs=0 if usable_jobs == math.inf else _settle(current.usable_jobs, usable_jobs + 1, GROWTH_FACTOR),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
+
+
+def _has_training_node_left(state: State, key: str) -> bool:
+    """Return whether the trainer was measured on a node that gets no further job."""
+    name = state.timings[key].training_node
+    if not name:
+        return False
+    node = state.peers.get(name)
+    return node is None or node.draining or not is_node_reliable(node)
 
 
 def _settle(current: int, target: float, shrink_factor: float = SHRINK_FACTOR) -> int:
@@ -178,7 +188,7 @@ def _is_near_limit(state: State, key: str) -> bool:
     )
 
 
-def _count_games_allowed_by_budgets(state: State, key: str, games_per_machine_ms: float) -> float:
+def _count_games_allowed_by_budgets(state: State, key: str, fleet: SelfplayFleet) -> float:
     """Return the largest generation with which the running branches of a config's family train often enough."""
     root = state.index.root_config(key)
     branches = [row for row in state.index.branches.get(root, {}).values() if row.status is BranchStatus.RUNNING]
@@ -187,34 +197,24 @@ def _count_games_allowed_by_budgets(state: State, key: str, games_per_machine_ms
     budgets_ms += [population.spec.machine_ms // len(population.spec.members) for population in populations]
     if not budgets_ms:
         return math.inf
+    games_per_machine_ms = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
     return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * games_per_machine_ms
 
 
-def _count_games_to_hide_starts(state: State, key: str, games_per_machine_ms: float) -> float:
-    """Return the size of a generation in which starting its training and its matches takes only a small share."""
-    timings = state.timings[key]
+def _count_games_to_hide_overhead(state: State, key: str, trainer: Trainer, fleet: SelfplayFleet, job_ms: int) -> float:
+    """Return the size of a generation that loses only a small share of its games to start-ups and to loading."""
+    config, timings = state.stored_configs[key], state.timings[key]
     generations = timings.training_time.count_milli / 1_000
-    if not generations:
+    if timings.training is None or not generations:
         return 0
-    config = state.stored_configs[key]
+    needs = state.resource_needs(config.training.stage)
+    lost_games_per_ms = fleet.estimate_games_per_training_ms(job_ms) * max(needs.gpus, 1) * needs.nodes
     stage_count = len(config.steps) + 1 + len(config.after_training)
-    training_ms = estimate_training_start_ms(timings, stage_count) * _count_training_devices(state, key)
-    start_ms = training_ms + timings.required_match_time.start_ms / generations
-    return start_ms / GENERATION_START_SHARE * games_per_machine_ms
-
-
-def _count_games_to_hide_loading(state: State, key: str, trainer: Trainer, games_per_machine_ms: float) -> float:
-    """Return the size of a generation in which loading the window takes only a small share."""
-    timing = state.timings[key].training
-    load_ms = estimate_load_ms(timing) * _count_training_devices(state, key) if timing is not None else 0
-    return min(
-        load_ms / GENERATION_LOAD_SHARE * games_per_machine_ms, trainer.window_games / MIN_GENERATIONS_PER_WINDOW
-    )
-
-
-def _count_training_devices(state: State, key: str) -> int:
-    needs = state.resource_needs(state.stored_configs[key].training.stage)
-    return max(needs.gpus, 1) * needs.nodes
+    start_games = estimate_training_start_ms(timings, stage_count) * lost_games_per_ms
+    start_games += timings.required_match_time.start_ms / generations * fleet.estimate_games_per_machine_ms(job_ms)
+    load_games = estimate_load_ms(timings.training) * lost_games_per_ms
+    games_to_hide_loading = min(load_games / GENERATION_LOAD_SHARE, trainer.window_games / MIN_GENERATIONS_PER_WINDOW)
+    return max(start_games / GENERATION_START_SHARE, games_to_hide_loading)
 
 
 def _choose_steps_percent(state: State, key: str, current: Sizes, games_per_ms: float) -> int:
