@@ -161,6 +161,33 @@ def test_steps_are_limited_by_time_but_not_by_memory(error_class, limit) -> None
     assert (cluster.get_limit(STEPS), cluster.count_trainable()) == (limit, limit or math.inf)
 
 
+def test_steps_that_a_schedule_sets_are_not_limited() -> None:
+    cluster = SizedCluster()
+    cluster.configure(params_by_games={0: {"steps": "900"}})
+    cluster.fail(200, error_class="timeout", steps="900")
+    assert cluster.get_limit(STEPS) is None
+
+
+def test_the_last_attempt_of_a_self_play_item_has_the_size_that_worked() -> None:
+    cluster = SizedCluster()
+    config = cluster.state.stored_configs[CONFIG]
+    name = cluster.queue_for_pipeline(add_work("small", params={"games": "auto"}), Purpose.SELFPLAY)
+    cluster.apply_steps(assign_work(name, "a"))
+    cluster.apply_steps(complete_job(name, counts={"games": 50}, outputs=(games_file(name, 50),)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, selfplay=Selfplay(STAGE, 800))))
+    item = add_work("large", params={"games": "auto"})
+    cluster.fail_item(item, "aba", "oom", Purpose.SELFPLAY)
+    assert [cluster.state.jobs[f"large.{attempt}"].games for attempt in (1, 3)] == [800, 50]
+
+
+def test_the_memory_limits_a_fixed_window_but_not_its_retention() -> None:
+    cluster = SizedCluster()
+    cluster.configure(pacing="lockstep", window_games=10**9)
+    for _ in range(2):
+        cluster.succeed(2_000, capacity=1_600)
+    assert (cluster.count_window(), cluster.count_retained()) == (1_700, 3 * 10**9)
+
+
 def test_a_match_job_that_has_never_worked_is_halved() -> None:
     cluster = SizedCluster()
     cluster.fail_item(add_work("match", "evaluation", params={"groups": "80"}), "ab", "user", Purpose.RATING)
@@ -227,7 +254,8 @@ def test_a_failed_export_limits_no_size_and_keeps_the_games_of_its_generation() 
     retained_games = cluster.count_retained()
     cluster.fail_item(add_work("export", "convert", params={chains.TRAINING_ITEM: training}), "ab", "oom")
     assert (cluster.get_limit(), cluster.count_retained()) == (None, retained_games + 1_000)
-    cluster.succeed(1_000)
+    export = cluster.queue_for_pipeline(add_work("second-export", "convert", params={chains.TRAINING_ITEM: training}))
+    cluster.finish(export, model_file(export))
     assert cluster.count_retained() == retained_games
 
 
