@@ -23,6 +23,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.controllers.training.failed_generations import is_export_failing, plan_export_retry
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.bottlenecks import MAX_TRAINING_WAIT_MS
@@ -31,6 +32,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.protocol.overview import ConfigOverview, Overview
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
+from statemachine.accounting.program_limits import find_size_limit
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import ReleaseJob, ReportJob
@@ -44,6 +46,7 @@ from statemachine.settings import Controller
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
 from statemachine.types import Input, Needs, VoterInfo
+from tests.simulation.scheduling.test_failing_stages import FailingFleet, build_chained_config
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, GrowingFleet
@@ -351,6 +354,33 @@ def test_failed_training(operator: Operator) -> None:
     operator.train_next_model()
 
 
+@follows(plan_export_retry=1, find_training_failure=1)
+def test_an_export_that_keeps_failing(connect: Connect) -> None:
+    fleet = FailingFleet(build_chained_config(), keeps_state=True)
+    (key,) = fleet.state.configs()
+    fleet.fails = lambda job: job.work_type == "convert"
+    fleet.run_until(lambda: is_export_failing(fleet.state, key) and not fleet.list_live_jobs())
+    fleet.run_until(lambda: find_stage_obstacle(fleet.state, key, "training") == plan_export_retry(fleet.state, key))
+    fleet.fails = lambda job: False
+    operator = connect(fleet, key)
+    operator.follow(operator.read_stage("training"))
+    assert "convert" in operator.read_overview().activity
+    assert "convert" in operator.follow(fleet.find_bottleneck(key).advice, choice="why")
+    operator.train_next_model()
+
+
+def test_configs_show_names_the_item_that_has_limited_a_size(connect: Connect) -> None:
+    fleet = FailingFleet(build_chained_config())
+    (key,) = fleet.state.configs()
+    fleet.fails = lambda job: fleet.measure_size(job, "window_games") > 400
+    fleet.run_until(lambda: find_size_limit(fleet.state, key, "window_games"))
+    operator = connect(fleet, key)
+    parameters = json.loads(operator.run(f"configs show {key} --json"))["config"]["parameters"]
+    (text,) = (entry["limit_text"] for entry in parameters if entry["limit_text"])
+    assert find_size_limit(fleet.state, key, "window_games").work in text
+    assert text in operator.run(f"configs show {key}")
+
+
 def test_a_failed_first_model(new_config: Operator) -> None:
     new_config.fail_permanently(run_until_job(new_config.fleet, "initial-").work)
     new_config.follow(new_config.read_stage("initial"))
@@ -360,6 +390,8 @@ def test_a_failed_first_model(new_config: Operator) -> None:
 @pytest.mark.parametrize("outcome", ["failed", "cancelled"])
 @pytest.mark.parametrize("stage", ["shuffle", "training", "pack"])
 def test_an_unsuccessful_stage_of_a_chain(staged: Operator, stage: str, outcome: str) -> None:
+    # With automatic sizes, the pipeline would try a smaller job at once.
+    staged.run(f"configs set {staged.key} pacing=lockstep")
     staged.fleet.next_training()
     work = [item.work for item in staged.state.work.values() if item.spec.work_type == stage][-1]
     if outcome == "cancelled":
