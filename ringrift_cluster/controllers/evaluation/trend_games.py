@@ -14,10 +14,15 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     get_rating_game_priority,
     rated_player_name,
 )
-from ringrift_cluster.controllers.evaluation.trend_points import add_measurement
+from ringrift_cluster.controllers.evaluation.trend_points import add_measurement, replace_reference
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.selfplay_model import can_model_play
-from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name, is_available
+from ringrift_cluster.controllers.work_items import (
+    ItemSeries,
+    choose_next_item_name,
+    is_available,
+    list_numbered_items_and_next_names,
+)
 from ringrift_cluster.scheduler.match_budget import may_start_trend_games
 from statemachine import generated_ids, queries
 from statemachine.commands import Command
@@ -28,8 +33,12 @@ from statemachine.feature_levels import STRENGTH_TRENDS
 from statemachine.models.training_line import list_models_after
 from statemachine.schema.matches import pair_key
 from statemachine.schema.models import Model
+from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+
+#: The reference is replaced when this many models have failed to play it. New code may be unable to load an old model.
+MAX_FAILED_MODELS = 2
 
 
 def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
@@ -52,6 +61,10 @@ def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
         games = _count_games(state, key, config, model.digest, trend.reference)
         if games >= config.gate.watch_games or (games and model.generation < player.generation):
             return [RecordTrend(key, _add_model(state, key, config, trend, model), trend_seq)]
+    champion = queries.champion_digest(state, key)
+    failed_count = sum(_has_failed_to_play(state, key, model.digest, trend.reference) for model in models)
+    if failed_count >= MAX_FAILED_MODELS and champion != trend.reference:
+        return [RecordTrend(key, replace_reference(trend, champion, state.totals[key].generations), trend_seq)]
     if not may_start_trend_games(state, key, config):
         return []
     return queue_watch_games(state, key, config, player.digest, trend.reference)
@@ -93,6 +106,12 @@ def _may_play(state: State, key: str, config: GameConfig, model: Model) -> bool:
     is_champion = model.digest == queries.champion_digest(state, key)
     is_eligible = is_champion or (config.gate.promote == "test" and can_model_play(state, model))
     return is_eligible and is_available(state, model.digest)
+
+
+def _has_failed_to_play(state: State, key: str, model: str, reference: str) -> bool:
+    series = ItemSeries(generated_ids.build_watch_stem(key, model, reference, 0))
+    items, _ = list_numbered_items_and_next_names(state, series)
+    return bool(items) and items[-1].status is WorkStatus.FAILED
 
 
 def _count_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> int:

@@ -52,6 +52,13 @@ def add_measurement(trend: Trend, digest: str, generation: int, sample: ScoreSam
     return replace(trend, best=digest, best_elo=elo) if elo > trend.best_elo else trend
 
 
+def replace_reference(trend: Trend, digest: str, generation: int) -> Trend:
+    """Continue a trend against a current model that could not be compared with the previous reference."""
+    loss_elo = -trend.finding.change_elo if trend.finding.verdict is TrendVerdict.DECLINING else 0
+    trend = replace(trend, reference=digest, reference_generation=generation, generation=generation)
+    return replace(trend, best_elo=loss_elo, finding=replace(trend.finding, peak_elo=loss_elo))
+
+
 def _list_points_of_reference(trend: Trend) -> list[TrendPoint]:
     return [point for point in trend.points if point.reference_generation == trend.reference_generation]
 

@@ -8,7 +8,11 @@ from msgspec.structs import replace
 from ringrift_cluster.config.network_sizes import enlarge_network
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.experiments.growth import MAX_MODELS, grow_stalled_networks
-from ringrift_cluster.controllers.experiments.growth_rules import build_catch_up_config, find_network_size
+from ringrift_cluster.controllers.experiments.growth_rules import (
+    build_catch_up_config,
+    decide_growth,
+    find_network_size,
+)
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
@@ -20,6 +24,7 @@ from statemachine.commands.branches import EndBranch, TakeBackBranch
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, PauseConfig, ResumeConfig
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.growth import NetworkSize
+from statemachine.commands.trends import RecordTrend, TrendFinding, TrendVerdict
 from statemachine.evaluation.elo import compute_rankings, get_config_match_results
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.configs import ConfigControl
@@ -286,3 +291,22 @@ def test_a_larger_network_must_also_beat_the_head_of_independent_stages(beats_he
     assert tests[0].spec.opponent != tests[1].spec.opponent
     assert (attempt.taken_over is not None) is beats_head
     assert fleet.refused == []
+
+
+@pytest.mark.parametrize(
+    ("verdict", "stall_candidates", "grows"),
+    [
+        (TrendVerdict.IMPROVING, 1, False),
+        (TrendVerdict.UNKNOWN, 1, True),
+        (TrendVerdict.UNKNOWN, 100, False),
+        (TrendVerdict.PLATEAU, 100, True),
+        (TrendVerdict.PLATEAU, 500, False),
+    ],
+)
+def test_the_trend_takes_precedence_over_the_gate(verdict: TrendVerdict, stall_candidates: int, grows: bool) -> None:
+    fleet = GrowingFleet(None)
+    fleet.run_rounds(20)
+    row = fleet.state.training_lines[KEY]
+    fleet.apply(RecordTrend(KEY, replace(row.trend, generation=200, finding=TrendFinding(verdict)), row.trend_seq))
+    decision = decide_growth(fleet.state, KEY, fleet.config, replace(NETWORK, stall_candidates=stall_candidates))
+    assert (decision.start is not None) is grows
