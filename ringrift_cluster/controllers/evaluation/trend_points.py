@@ -25,7 +25,7 @@ MAX_LEAD_ELO = 150
 #: The points against earlier references are dropped.
 MAX_REFERENCES = 8
 #: With an unknown seat bias, the lead is unknown too, so a reference stays for at least this many points.
-MIN_POINTS_WITH_SEAT_BIAS = 16
+MIN_POINTS_WITH_SEAT_BIAS = 8
 
 
 def add_measurement(trend: Trend, digest: str, generation: int, sample: ScoreSample, *, has_fair_seats: bool) -> Trend:

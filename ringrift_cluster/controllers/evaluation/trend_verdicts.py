@@ -18,7 +18,8 @@ from statemachine.commands.trends import MAX_POINTS, TrendFinding, TrendPoint, T
 MIN_DECLINE_ELO = 55
 #: A change within few generations needs stronger evidence, because a run has many more chances to show one by luck.
 GRADUAL_DECLINE_STANDARD_ERRORS, SUDDEN_DECLINE_STANDARD_ERRORS = 3.8, 5.0
-MIN_GRADUAL_GENERATIONS = 24
+#: A gradual change takes half of the measured generations, within these limits.
+MIN_GRADUAL_GENERATIONS, MAX_GRADUAL_GENERATIONS = 6, 24
 #: The points at which a decline may have started, counted back from the newest point.
 START_DISTANCES = (1, 2, 3, 4, 6, 8, *range(10, MAX_POINTS + 3, 3))
 PROGRESS_STANDARD_ERRORS = 2.5
@@ -44,12 +45,6 @@ class _Change(NamedTuple):
     games: int
     #: The fitted strength at `start`, relative to the newest reference.
     start_elo: float
-    is_gradual: bool
-
-    @property
-    def is_decline(self) -> bool:
-        errors = GRADUAL_DECLINE_STANDARD_ERRORS if self.is_gradual else SUDDEN_DECLINE_STANDARD_ERRORS
-        return -self.elo >= max(MIN_DECLINE_ELO, errors * self.standard_error)
 
     def build_finding(self, verdict: TrendVerdict) -> TrendFinding:
         generation = self.start.generation_milli // 1_000
@@ -57,24 +52,28 @@ class _Change(NamedTuple):
 
 
 def judge_trend(points: Sequence[TrendPoint], *, has_fair_seats: bool) -> TrendFinding:
-    losses = (change for change in _iter_recent_changes(points) if change.is_decline)
-    loss = min(losses, key=lambda change: change.elo / change.standard_error, default=None)
+    loss = min(_iter_declines(points), key=lambda change: change.elo / change.standard_error, default=None)
     if loss is not None:
         return replace(loss.build_finding(TrendVerdict.DECLINING), peak_elo=round(loss.start_elo))
     # With the better seat, every model would seem to have improved on the reference, whose own point has no games.
     return _judge_progress([point for point in points if point.games or has_fair_seats])
 
 
-def _iter_recent_changes(points: Sequence[TrendPoint]) -> Iterator[_Change]:
+def _iter_declines(points: Sequence[TrendPoint]) -> Iterator[_Change]:
     """Fit a gradual and a sudden change from several starting points, each with and without the points before it."""
     newest_milli = points[-1].generation_milli
+    half_age_milli = (newest_milli - points[0].generation_milli) // 2
+    gradual_milli = min(max(half_age_milli, 1_000 * MIN_GRADUAL_GENERATIONS), 1_000 * MAX_GRADUAL_GENERATIONS)
     for position in sorted({max(len(points) - 1 - distance, 0) for distance in START_DISTANCES}):
         start = points[position]
         # Much older models of an improving run are weaker, and would hide the loss.
         baseline_milli = max(3 * (newest_milli - start.generation_milli), 16_000)
         with_baseline = [point for point in points if point.generation_milli >= start.generation_milli - baseline_milli]
         for fitted_points, is_sudden in product((with_baseline, points[position:]), (False, True)):
-            if change := _fit_change(fitted_points, start, is_sudden=is_sudden):
+            is_gradual = not is_sudden and newest_milli - start.generation_milli >= gradual_milli
+            errors = GRADUAL_DECLINE_STANDARD_ERRORS if is_gradual else SUDDEN_DECLINE_STANDARD_ERRORS
+            change = _fit_change(fitted_points, start, is_sudden=is_sudden)
+            if change is not None and -change.elo >= max(MIN_DECLINE_ELO, errors * change.standard_error):
                 yield change
 
 
@@ -124,9 +123,8 @@ def _fit_change(points: Sequence[TrendPoint], start: TrendPoint, *, is_sudden: b
     # The models may scatter more than assumed, or their games may repeat each other.
     dispersion = max((squares - change_elo * covariance) / max(degrees_of_freedom, 1), 1.0)
     games = sum(point.games for point in points)
-    is_gradual = not is_sudden and span_milli >= 1_000 * MIN_GRADUAL_GENERATIONS
     start_elo = mean_elo - change_elo * mean_part
-    return _Change(start, change_elo, math.sqrt(dispersion / information), games, start_elo, is_gradual)
+    return _Change(start, change_elo, math.sqrt(dispersion / information), games, start_elo)
 
 
 def find_start_of_recovery(points: Sequence[TrendPoint], decline: TrendFinding) -> int | None:

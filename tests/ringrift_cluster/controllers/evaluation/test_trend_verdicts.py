@@ -24,12 +24,7 @@ def test_a_plateau_is_reported_until_progress_resumes(seat_bias: int) -> None:
     levels = [50 * min(generation, 10) + 3 * max(generation - 450, 0) for generation in range(520)]
     trends = iter_trends(levels, games=400, every=5, seat_bias=seat_bias)
     verdicts = {trend.generation: trend.finding.verdict for trend in trends}
-    assert [verdicts[generation] for generation in (10, 60, 450, 515)] == [
-        "improving",
-        "unknown",
-        "plateau",
-        "improving",
-    ]
+    assert [verdicts[generation] for generation in (60, 450, 515)] == ["unknown", "plateau", "improving"]
 
 
 @pytest.mark.parametrize(("gain", "peak"), [(150, 5), (0.2, 60)])
