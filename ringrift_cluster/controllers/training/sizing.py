@@ -132,6 +132,10 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         training_ms = margin * trainer.estimate_duration_ms(games_between)
         games_during_training = min(fleet_rate * training_ms, trainer.largest_generation)
         lead_games += max(games_during_training - games_between, 0)
+        if usable_part == 1:
+            # After machines have left, the games that they played must not stop the remaining machines.
+            backlog_games = min(state.totals[key].untrained_game_count, current.games_between + current.lead_games)
+            lead_games = max(lead_games, (min(backlog_games, trainer.max_games) - games_between) / LEAD_MARGIN)
     return Sizes(
         job_ms=job_ms,
         games_between=games_between,

@@ -236,7 +236,7 @@ def test_a_collapsed_trainer_returns_to_the_champion_and_recovers(elo_loss: int)
     assert "collapse" in [alert.kind for alert in find_state_alerts(state)]
     simulation.draw_elo_gain = lambda generation: 100
     simulation.run_until(lambda: not state.training_lines[KEY].collapse)
-    later_items = [item for item in state.work.values() if item.seq > collapsed_at_seq]
+    later_items = [item for item in state.work.values() if item.seq > collapsed_at_seq and item.status != "cancelled"]
     selfplay_items = [item for item in later_items if item.spec.work_type == "selfplay"]
     training = next(item for item in later_items if item.spec.work_type == "training")
     players = {state.artifacts[digest].parent for digest in training.reads if digest in state.artifacts}
