@@ -1,4 +1,4 @@
-"""Runs the real controllers with default settings, and jumps from the end of one job to the end of the next."""
+"""Runs the real controllers with the default timeouts, and jumps from the end of one job to the end of the next."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.jobs.results import AUDITED
 from statemachine.models.training_line import find_head
 from statemachine.schema.jobs import Desired, Job
+from statemachine.settings import Limits
 from statemachine.types import Gpu, PeerFacts
 from tests.bench.goodput.simulation import KEY, MATCH_CONTROLLERS, OMITTED_GAME_COST
 from tests.bench.goodput.workloads import Workload
 from tests.simulation.scheduling.simulation import FIRST_MODEL_ELO, GIB
 from tests.simulation.scheduling.throughput import H100, ThroughputSimulation
+from tests.support.state_machine import change_setting
 
 FAST, OTHER_FAST, SLOW = H100, "NVIDIA GH200 480GB", "NVIDIA GeForce RTX 3060"
 SPEEDS = {FAST: 1.0, OTHER_FAST: 1.0, SLOW: 0.1}
@@ -66,6 +68,9 @@ class GenerationsSimulation(ThroughputSimulation):
         self._ends_s: dict[str, int] = {}
         self._ended_work_types: set[str] = set()
         self._other_controllers_due_s = 0
+        self._game_bytes = workload.game_bytes
+        # Jobs that shared a GPU would not slow each other down here, so the fleet could exceed its capacity.
+        self.apply(change_setting("limits", Limits(jobs_per_gpu=1)))
         self.set_config(KEY, workload.config)
 
     @property
@@ -79,7 +84,6 @@ class GenerationsSimulation(ThroughputSimulation):
         return self.truths[head.model]
 
     def add_machine(self, gpu: str) -> None:
-        """Add a machine with the cores for one self-play job."""
         name = f"node-{len(self._speeds)}"
         self._speeds[name] = SPEEDS[gpu]
         gpus, level = (Gpu(f"GPU-{name}", gpu, 12 * GIB),), self.state.cluster.feature_level
@@ -146,6 +150,11 @@ class GenerationsSimulation(ThroughputSimulation):
         else:
             self._record_training(job)
             self.apply(self.result(job), step_ms=0)
+
+    def _games(self, job: Job) -> CompleteJob:
+        result = super()._games(job)
+        file = replace(result.outputs[0], size_bytes=result.counts["games"] * self._game_bytes)
+        return replace(result, outputs=(file,))
 
     def _model(self, job: Job) -> CompleteJob:
         result = super()._model(job)
