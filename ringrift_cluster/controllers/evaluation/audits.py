@@ -114,6 +114,8 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
     if audit_name in state.work or match.match in state.index.audits:
         return None
     spec = state.work[job.work].spec
+    if any(file.digest not in state.artifacts for file in spec.inputs):
+        return None  # Retention has deleted a player since the match.
     needs = state.resource_needs(spec)
     missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
     other_nodes = []

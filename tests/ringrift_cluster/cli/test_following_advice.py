@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import httpx
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.orphans import build_orphaned_states_report
@@ -29,6 +30,7 @@ from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.bottlenecks import MAX_TRAINING_WAIT_MS
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.alerts.learning import find_training_progress_alerts
 from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.protocol.overview import ConfigOverview, Overview
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
@@ -210,6 +212,18 @@ def test_a_config_that_only_plays_tests(connect: Connect) -> None:
     operator.run_rounds()
     operator.follow(operator.read_stage("evaluation"), PLAYER="champion", OPPONENT="random")
     operator.run_until(lambda: any(plan.finished_at_ms for plan in operator.state.plans.values()))
+
+
+def test_a_decline(connect: Connect) -> None:
+    fleet = GrowingFleet(None)
+    fleet.change_config(gate=replace(fleet.config.gate, promote="always"))
+    fleet.score = lambda work: 0
+    operator = connect(fleet, next(iter(fleet.state.configs())))
+    operator.run_until(lambda: any(find_training_progress_alerts(fleet.state)))
+    (alert,) = find_training_progress_alerts(fleet.state)
+    operator.follow(alert.detail)
+    assert fleet.state.models[fleet.champion].generation == 0
+    assert not any(find_training_progress_alerts(fleet.state))
 
 
 @follows(find_disabled_controller=1)

@@ -9,6 +9,7 @@ from ringrift_cluster.controllers.evaluation.trend_games import advance_trend
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.alerts.rating_declines import collect_configs_judged_by_trend
+from ringrift_cluster.scheduler.match_budget import may_start_trend_games
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import RecordMatch, VoidMatch
@@ -17,6 +18,7 @@ from statemachine.commands.trends import RecordTrend, TrendFinding, TrendVerdict
 from statemachine.errors import Code
 from statemachine.feature_levels import STRENGTH_TRENDS
 from statemachine.models.trends import get_trend
+from statemachine.schema.timings import PipelineTimings, TimeAccount
 from statemachine.settings.cluster import Retention
 from statemachine.types import Evidence
 from tests.support.state_machine import CONFIG, assign_work, build_pair_result, change_setting, digest_of, participant
@@ -167,3 +169,25 @@ def test_a_branch_and_a_cluster_at_an_earlier_level_have_no_trend() -> None:
     cluster = TrendCluster()
     cluster.start_branch()
     assert advance_trend(cluster.state, BRANCH, cluster.state.config(BRANCH)) == []
+
+
+@pytest.mark.parametrize(
+    ("pacing", "rating_time", "may_start"),
+    [
+        ("independent", TimeAccount(20, 5, 0), True),
+        ("independent", TimeAccount(20, 18, 0), False),
+        ("independent", TimeAccount(50, 5, 0), False),
+        ("lockstep", TimeAccount(20, 5, 0), False),
+    ],
+)
+def test_the_trend_leaves_machine_time_for_the_gate(pacing: str, rating_time: TimeAccount, may_start: bool) -> None:
+    cluster = LineCluster(keeps_state=False, pacing=pacing)
+    cluster.train("g1")
+    cluster.promote("g1")
+    cluster.apply_steps(add_work("games", "selfplay"))
+    config = cluster.state.config(CONFIG)
+    config = replace(config, selfplay=replace(config.selfplay, played_by="newest"))
+    cluster.state.timings[CONFIG] = PipelineTimings(
+        CONFIG, selfplay_time=TimeAccount(850, 0, 0), routine_match_time=TimeAccount(130, 0, 0), rating_time=rating_time
+    )
+    assert may_start_trend_games(cluster.state, CONFIG, config) is may_start

@@ -7,8 +7,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.monitoring.alerts.deviations import compare_repeated_evaluations
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.matches import RecordMatch
 from statemachine.feature_levels import MATCH_AUDITS, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
+from statemachine.types import Input
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
     CONFIG,
@@ -19,6 +21,7 @@ from tests.support.state_machine import (
     change_setting,
     complete_job,
     define_game_config,
+    digest_of,
     given,
     join_node,
 )
@@ -96,4 +99,18 @@ def test_an_audit_is_cancelled_when_its_nodes_are_dead():
     cluster.advance_time(cluster.state.timing.dead_after_ms, beating=("a",))
     cluster.apply_steps(*queue_evaluation_spot_checks(cluster.state))
     assert cluster.status(audit.work) == "cancelled"
+    assert queue_evaluation_spot_checks(cluster.state) == []
+
+
+def test_a_match_whose_input_has_been_deleted_is_not_audited():
+    cluster, digest = evaluated(), digest_of("player")
+    cluster.apply_steps(
+        *queue_evaluation_spot_checks(cluster.state),
+        RegisterArtifact(digest, 10, "heuristic", CONFIG, "a"),
+        add_work("later", "evaluation", inputs=(Input("a", digest),)),
+        assign_work("later", "a"),
+        complete_job("later", match=build_pair_result("heuristic", "random", 3, 1)),
+    )
+    assert queue_evaluation_spot_checks(cluster.state)
+    cluster.apply_steps(ForgetArtifact(digest, "expired"))
     assert queue_evaluation_spot_checks(cluster.state) == []
