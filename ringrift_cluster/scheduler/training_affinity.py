@@ -78,13 +78,12 @@ def is_worth_staying(state: State, item: Work, config: GameConfig, previous: All
 
 
 def _estimate_wait_ms(state: State, allocation: Allocation) -> int:
-    if not allocation.jobs:
-        return 0
     jobs: Sequence[Job] = allocation.jobs
     if not allocation.gpus:
         # CPU slots are interchangeable, so the item gets those of the jobs that end first.
         jobs = [state.jobs[name] for name in state.index.live_jobs_of(allocation.peer.peer)]
-    return sorted(_estimate_remaining_ms(state, job) for job in jobs)[len(allocation.jobs) - 1]
+    remaining_ms = sorted(_estimate_remaining_ms(state, job) for job in jobs)
+    return max(remaining_ms[: len(allocation.jobs)], default=0)
 
 
 def _estimate_remaining_ms(state: State, job: Job) -> int:
