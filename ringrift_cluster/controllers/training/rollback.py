@@ -17,7 +17,7 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
-from ringrift_cluster.controllers.evaluation.trend_games import advance_trend, queue_watch_games
+from ringrift_cluster.controllers.training.trend_games import advance_trend, queue_watch_games
 from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.match_budget import may_start_routine_match
 from statemachine import queries

@@ -221,7 +221,7 @@ def test_a_decline(connect: Connect) -> None:
     operator = connect(fleet, next(iter(fleet.state.configs())))
     operator.run_until(lambda: any(find_training_progress_alerts(fleet.state)))
     (alert,) = find_training_progress_alerts(fleet.state)
-    operator.follow(alert.detail)
+    operator.follow(alert.sentence)
     assert fleet.state.models[fleet.champion].generation == 0
     assert not any(find_training_progress_alerts(fleet.state))
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.trend_games import advance_trend
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.controllers.training.trend_games import advance_trend
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.alerts.rating_declines import collect_configs_judged_by_trend
 from ringrift_cluster.scheduler.match_budget import may_start_trend_games
@@ -21,7 +21,15 @@ from statemachine.models.trends import get_trend
 from statemachine.schema.timings import PipelineTimings, TimeAccount
 from statemachine.settings.cluster import Retention
 from statemachine.types import Evidence
-from tests.support.state_machine import CONFIG, assign_work, build_pair_result, change_setting, digest_of, participant
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    assign_work,
+    build_pair_result,
+    change_setting,
+    digest_of,
+    participant,
+)
 from tests.support.training_lines import BRANCH, LineCluster
 
 
@@ -191,3 +199,10 @@ def test_the_trend_leaves_machine_time_for_the_gate(pacing: str, rating_time: Ti
         CONFIG, selfplay_time=TimeAccount(850, 0, 0), routine_match_time=TimeAccount(130, 0, 0), rating_time=rating_time
     )
     assert may_start_trend_games(cluster.state, CONFIG, config) is may_start
+
+
+def test_voiding_a_match_of_other_players_keeps_the_trend() -> None:
+    cluster = build_declining_cluster()
+    cluster.apply_steps(RecordMatch("other", CONFIG, build_pair_result(participant("g1"), "random", 5, 5)))
+    cluster.apply_steps(VoidMatch("other", "a faulty node"))
+    assert "regression" in cluster.alerts
