@@ -128,13 +128,15 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         games_between = _settle(current.games_between or initial_games, max(games, initial_games))
         if games_between > max(GROWTH_FACTOR * trainer.max_games, initial_games):
             games_between = math.ceil(max(games, initial_games))
-        margin = MAX_NODE_SLOWDOWN if _has_training_node_left(state, key) else TRAINING_MARGIN
-        training_ms = margin * trainer.estimate_duration_ms(games_between)
+        backlog_games = min(state.totals[key].untrained_game_count, current.games_between + current.lead_games)
+        training_ms = TRAINING_MARGIN * trainer.estimate_duration_ms(games_between)
+        if _has_training_node_left(state, key):
+            # The next job takes the games of the departed machines, and its node may be much slower.
+            training_ms = MAX_NODE_SLOWDOWN * trainer.estimate_duration_ms(max(games_between, backlog_games))
         games_during_training = min(fleet_rate * training_ms, trainer.largest_generation)
         lead_games += max(games_during_training - games_between, 0)
         if usable_part == 1:
             # After machines have left, the games that they played must not stop the remaining machines.
-            backlog_games = min(state.totals[key].untrained_game_count, current.games_between + current.lead_games)
             lead_games = max(lead_games, (min(backlog_games, trainer.max_games) - games_between) / LEAD_MARGIN)
     return Sizes(
         job_ms=job_ms,
