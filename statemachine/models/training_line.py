@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.commands.trends import TrendVerdict
 from statemachine.earlier_levels import training_lines as earlier_lines
-from statemachine.feature_levels import SOUND_MODELS, TRAINING_LINES
+from statemachine.feature_levels import SOUND_MODELS, STRENGTH_TRENDS, TRAINING_LINES
 from statemachine.models import trends
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.gate_role import has_played_gating_games
@@ -312,6 +312,14 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
             # The models between the two champions are part of the decline.
             return_to_model(txn, key, champion)
         trends.discard_trend(txn, key)
+        _reject_dropped_candidates(txn, key, next(iter(lines), ()))
+
+
+def _reject_dropped_candidates(txn: Txn, key: str, previous_line: Line) -> None:
+    """Without a gate, a waiting candidate would become the champion, and so undo the rollback that has dropped it."""
+    config = txn.state.config(key)
+    if txn.cluster.supports(STRENGTH_TRENDS) and config is not None and config.gate.promote == "always":
+        _reject_candidates_outside_line(txn, key, previous_line, _get_stored_lines(txn.state, key)[0])
 
 
 def return_to_model(txn: Txn, key: str, digest: str) -> bool:
@@ -372,13 +380,17 @@ def _drop_descendants(txn: Txn, key: str, replaced: str, champion: str) -> None:
     _store_lines(txn, key, ((*steps, line[-1]), *replaced_lines))
 
 
+def _reject_candidates_outside_line(txn: Txn, key: str, previous_line: Line, line: Line) -> None:
+    for step in previous_line:
+        model = txn.models.get(step.model)
+        if model is not None and model.config == key and not _has_model(line, step.model):
+            reject_candidate(txn, step.model, OFF_LINE)
+
+
 def _change_line(txn: Txn, key: str, lines: Sequence[Line]) -> None:
     """Make the first of `lines` the current line, and reject the candidates of the line that the config leaves."""
     previous_lines = _get_stored_lines(txn.state, key)
-    for step in next(iter(previous_lines), ()):
-        model = txn.models.get(step.model)
-        if model is not None and model.config == key and not _has_model(lines[0], step.model):
-            reject_candidate(txn, step.model, OFF_LINE)
+    _reject_candidates_outside_line(txn, key, next(iter(previous_lines), ()), lines[0])
     _store_lines(txn, key, lines, changed_seq=txn.next_seq() if previous_lines else 0)
     if previous_lines:
         trends.discard_trend(txn, key)

@@ -102,6 +102,25 @@ def test_a_rollback_undoes_the_whole_decline_of_a_trainer_without_state(keeps_st
     assert "regression" not in cluster.alerts
 
 
+@pytest.mark.parametrize(
+    ("keeps_state", "promote", "level", "status"),
+    [
+        (False, "always", STRENGTH_TRENDS, "rejected"),
+        (False, "always", STRENGTH_TRENDS - 1, "candidate"),
+        (False, "test", STRENGTH_TRENDS, "candidate"),
+        (True, "always", STRENGTH_TRENDS, "candidate"),
+    ],
+)
+def test_a_waiting_candidate_does_not_undo_a_rollback(keeps_state: bool, promote: str, level: int, status: str) -> None:
+    cluster = TrendCluster(keeps_state=keeps_state, level=level)
+    cluster.train_champion("g1")
+    cluster.train_champion("g2")
+    cluster.train("g3")
+    cluster.change_gate(promote=promote)
+    cluster.roll_back("g1")
+    assert cluster.state.models[digest_of("g3")].status == status
+
+
 @pytest.mark.parametrize("cause", ["voided games", "other settings", "a lost reference"])
 def test_a_trend_restarts_from_its_best_model_and_finds_the_decline_again(cause: str) -> None:
     cluster = build_declining_cluster()
