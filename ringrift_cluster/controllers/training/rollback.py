@@ -24,11 +24,11 @@ from statemachine import queries
 from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.models import RollbackModel
 from statemachine.commands.origins import Purpose
+from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import INDEPENDENT_STAGES, REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
-from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus

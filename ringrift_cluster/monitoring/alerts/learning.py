@@ -16,9 +16,11 @@ from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.trends import Trend, TrendVerdict
+from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.evaluation.elo import describe_if_target_elo_reached
-from statemachine.models.regressions import check_ungated_champions_for_regression
-from statemachine.models.trends import get_trend_with_verdict
+from statemachine.models.registry import is_initial_champion
+from statemachine.models.rejections import was_skipped
+from statemachine.models.trends import get_trend, get_trend_with_verdict
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -27,6 +29,7 @@ from statemachine.state import State
 WORSE_IN_A_ROW = 3
 #: Number of consecutive training runs no better than a constant prediction that raises an alert.
 FLAT_IN_A_ROW = 5
+REJECTED_IN_A_ROW = 8
 #: Number of recent models from which the usual interval between models is taken.
 RECENT_MODELS = 8
 #: A loss is flat unless it beats a constant prediction by more than 1/N, where N is this value.
@@ -187,6 +190,12 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     if trend := get_trend_with_verdict(state, config, TrendVerdict.PLATEAU):
         text = f"{describe_finding(trend.finding)}; lower the learning rate, or use a deeper search or a larger network"
         yield Reason("plateau", trend.generation - trend.finding.since_generation, text)
+    elif _do_rejections_show_stall(state, config):
+        text = (
+            f"the last {REJECTED_IN_A_ROW} candidate models were rejected; to see their scores, run "
+            f"`ringrift-node tests list --config {config}`"
+        )
+        yield Reason("rejected", REJECTED_IN_A_ROW, text)
     recent_runs = list(islice(_iterate_training_metrics(state, config), FLAT_IN_A_ROW))
     if len(recent_runs) == FLAT_IN_A_ROW and all(_is_loss_flat(metrics) for metrics in recent_runs):
         text = (
@@ -222,6 +231,20 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
             f"`ringrift-node work list --config {config}`"
         )
         yield Reason("idle", 1, text)
+
+
+def _do_rejections_show_stall(state: State, config: str) -> bool:
+    """Rejections are normal in a mature run. They count only against an untrained champion, or without a trend."""
+    if trend := get_trend(state, config):
+        champion = state.models.get(state.index.champions.get(config, ""))
+        # An uploaded first model has no work item, and may be strong.
+        is_untrained = champion is not None and is_initial_champion(champion) and bool(champion.work)
+        if not is_untrained or trend.finding.verdict is TrendVerdict.IMPROVING:
+            return False
+    models = _iterate_models_newest_first(state, config)
+    decided_models = (model for model in models if model.status is not ModelStatus.CANDIDATE and not was_skipped(model))
+    rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
+    return len(rejections) == REJECTED_IN_A_ROW and all(rejections)
 
 
 def _is_loss_flat(metrics: dict[str, str]) -> bool:

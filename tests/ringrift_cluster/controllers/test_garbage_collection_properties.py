@@ -14,7 +14,9 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.models import KeepModel
 from statemachine.commands.plans import StartPlan
 from statemachine.errors import Done
+from statemachine.models.collapses import find_sound_model
 from statemachine.models.rejections import was_skipped
+from statemachine.models.trends import get_trend
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Retention
@@ -144,7 +146,9 @@ def test_nothing_needed_is_deleted_and_nothing_else_is_kept_forever(seed: int) -
     assert history.of_users <= state.artifacts.keys()
     for key in (GAME, *state.branches):
         models = [row for row in state.models.values() if row.config == key and row.digest in state.artifacts]
-        kept = ["skipped" if was_skipped(row) else row.status for row in models]
+        trend, sound = get_trend(state, key), find_sound_model(state, key)
+        exempt_models = (trend and trend.reference, trend and trend.best, sound and sound.model)
+        kept = ["skipped" if was_skipped(row) else row.status for row in models if row.digest not in exempt_models]
         # One additional model of each status may be playing a match.
         assert kept.count("former") <= state.retention.former_models + 1
         assert max(kept.count("rejected"), kept.count("skipped")) <= state.retention.rejected_models + 1

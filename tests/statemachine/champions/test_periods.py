@@ -11,9 +11,9 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.errors import Code
 from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL
-from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import Limits

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.errors import Code
 from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL, UNGATED_PROMOTION
-from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

@@ -225,3 +225,16 @@ def test_voiding_a_match_of_other_players_keeps_the_trend() -> None:
     cluster.apply_steps(RecordMatch("other", CONFIG, build_pair_result(participant("g1"), "random", 5, 5)))
     cluster.apply_steps(VoidMatch("other", "a faulty node"))
     assert "regression" in cluster.alerts
+
+
+@pytest.mark.parametrize(("case", "has_alert"), [("untrained", True), ("improving", False), ("trained", False)])
+def test_rejections_raise_an_alert_only_against_an_untrained_champion(case: str, has_alert: bool) -> None:
+    cluster = TrendCluster()
+    if case == "trained":
+        cluster.train_champion("g1")
+    for number in range(8):
+        cluster.train(f"m{number}")
+        cluster.apply_steps(RefuseModel(CONFIG, digest_of(f"m{number}"), "too weak"))
+    if case == "improving":
+        cluster.record_trend(finding=TrendFinding(TrendVerdict.IMPROVING))
+    assert ("not_learning" in cluster.alerts) is has_alert

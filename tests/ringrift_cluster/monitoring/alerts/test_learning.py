@@ -8,6 +8,7 @@ from ringrift_cluster.monitoring.alerts.learning import (
     FLAT_IN_A_ROW,
     IDLE_ALERT_DELAYS,
     IDLE_FACTOR,
+    REJECTED_IN_A_ROW,
     WORSE_IN_A_ROW,
     find_training_progress_alerts,
     latest_training_metrics,
@@ -126,10 +127,16 @@ def test_a_score_head_of_which_most_is_dead_is_an_alert() -> None:
     assert mentions(reason.detail, 30, 32)
 
 
-def test_rejections_alone_raise_no_alert() -> None:
-    cluster = learning(*[LEARNT] * 12)
-    for number in range(12):
+def test_candidates_that_are_all_rejected_are_an_alert_until_one_is_champion() -> None:
+    cluster = learning(*[LEARNT] * REJECTED_IN_A_ROW)
+    for number in range(REJECTED_IN_A_ROW):
+        assert found(cluster) == {}
         reject(cluster, f"m{number}")
+    (reason,) = found(cluster)["not_learning"].reasons
+    assert (reason.code, reason.count) == ("rejected", REJECTED_IN_A_ROW)
+    train(cluster, "good", LEARNT)
+    assert "not_learning" in found(cluster), "it has no verdict yet"
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("good"), digest_of("first"), Evidence("operator", note="good")))
     assert found(cluster) == {}
 
 
