@@ -92,8 +92,6 @@ class ReadResult(Generic[T]):
 NEVER_MS = 10**9
 #: A replica without leader contact for this long sees job assignments too late. A long poll lasts a third of this.
 STALE_VIEW_MS = 15_000
-#: This text omits the contact age, because a changing message would update the node's facts with every heartbeat.
-NO_LEADER_CONTACT = "no recent contact with the cluster leader"
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +135,8 @@ class ReplicaStatus:
         """The reason that this node should not be assigned new jobs, or an empty string if it is schedulable."""
         if self.halted or self.read_only:
             return self.halted or self.read_only or ""
-        return NO_LEADER_CONTACT if self.contact_age_ms > STALE_VIEW_MS else ""
+        # Omit the contact age, because a changing message would update the node's facts with every heartbeat.
+        return "no recent contact with the cluster leader" if self.contact_age_ms > STALE_VIEW_MS else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -367,9 +367,11 @@ class Agent:
 
     # --- Maintenance ---
 
-    def _choose_not_ready_reason(self, disk_error: str, secrets_error: str) -> tuple[str, NotReadyCode]:
+    def _choose_not_ready_reason(
+        self, disk_error: str, secrets_error: str, view_error: str
+    ) -> tuple[str, NotReadyCode]:
         """Return the most important reason why the node accepts no jobs. The text is empty if the node is ready."""
-        fault = secrets_error or self.self_check.not_ready_reason or self._start_limits.describe_stale_cluster_view()
+        fault = secrets_error or self.self_check.not_ready_reason or view_error
         reasons = (
             self.departure.find_departure_reason(),
             (disk_error, NotReadyCode.OTHER),
@@ -388,13 +390,15 @@ class Agent:
             secrets_error = await self.resources.run_in_disk_pool(
                 secrets_file.describe_secrets_file_error, self.options.program_env_file
             )
-            not_ready, not_ready_code = self._choose_not_ready_reason(facts.not_ready, secrets_error[:256])
+            view_error = self._start_limits.describe_stale_cluster_view()
+            not_ready, not_ready_code = self._choose_not_ready_reason(facts.not_ready, secrets_error[:256], view_error)
             if (state := self._replica.live_state()) is not None:
                 self.runtime.program_failures.allow_refetch_from_new_sources(state)
                 templates = {**state.templates(), **state.index.pinned_templates}
                 await self.resources.run_in_disk_pool(self.runtime.program_failures.clear_resolved_failures, templates)
             self.heartbeat.gpu_sharing = self.gpu_monitor.gpu_sharing
             self.heartbeat.not_ready_code = not_ready_code
+            self._start_limits.reported_view_reason = view_error
             self.heartbeat.update_facts(replace(facts, not_ready=not_ready), self._build_program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
             await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)

@@ -30,7 +30,7 @@ from executors.agent.runtime_state import AgentRuntimeState
 from executors.results.stopped_matches import shorten_retry_after_timeout
 from statemachine import queries
 from statemachine.queries import Assignment
-from statemachine.replica import NO_LEADER_CONTACT
+from statemachine.replica import STALE_VIEW_MS
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.settings import Timing
 from statemachine.state import State
@@ -273,6 +273,8 @@ class JobStartLimiter:
 
     def __init__(self, resources: NodeResources, runtime: AgentRuntimeState) -> None:
         self.leaving = False
+        #: The description of a stale view that the agent has last put into the node's facts, or empty.
+        self.reported_view_reason = ""
         self._resources = resources
         self._runtime = runtime
         self._allowance = resources.options.starts_per_s
@@ -308,12 +310,14 @@ class JobStartLimiter:
             wait_reason = "the node is stopping"
         elif now - self._runtime.last_heartbeat_s > 2 * self._runtime.timing.heartbeat_ms / 1000:
             wait_reason = "no heartbeat has been acknowledged recently"
-        view_reason = self.describe_stale_cluster_view()
-        if view_reason == NO_LEADER_CONTACT:
+        replica = resources.replica.status()
+        if replica.contact_age_ms > STALE_VIEW_MS and not (replica.halted or replica.read_only):
             # A returning node gets jobs before its replica has caught up. Releasing them would suspend the node.
-            wait_reason, view_reason = view_reason, ""
+            wait_reason, view_reason = replica.unschedulable_reason, ""
+        else:
+            view_reason = self.describe_stale_cluster_view()
         # The facts are several seconds old, so the current view overrides them.
-        reported_reason = "" if facts.not_ready in (STALE_VIEW, NO_LEADER_CONTACT) else facts.not_ready
+        reported_reason = "" if facts.not_ready == self.reported_view_reason else facts.not_ready
         return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),

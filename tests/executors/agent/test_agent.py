@@ -23,12 +23,12 @@ from executors.process import shim_files
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import PlaceWork
-from statemachine.replica import NO_LEADER_CONTACT, NoLeader, ReadResult
+from statemachine.replica import NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Artifacts
 from statemachine.state import State
-from statemachine.types import Needs, PeerFacts
+from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, build_python_template, run_agent_node
 from tests.executors.machine.gpu.test_nvml import FilledByProgram
 from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
@@ -135,18 +135,23 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
         await wait_until_async(lambda: facts().not_ready == "")
 
 
-@pytest.mark.parametrize("reported_reason", ["", NO_LEADER_CONTACT, reconcile.STALE_VIEW])
-@pytest.mark.parametrize("has_contact", [False, True])
-async def test_a_returning_node_releases_no_new_job(tmp_path: Path, reported_reason: str, has_contact: bool) -> None:
+async def test_a_returning_node_releases_no_new_job(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path, PATIENT) as one:
+
+        def compute_capacity() -> reconcile.StartCapacity:
+            view = reconcile.build_agent_cluster_view(one.cluster.state, "n1")
+            facts = one.agent.heartbeat.facts
+            return one.agent._start_limits.compute_start_capacity(facts, frozenset(), frozenset(), view)
+
         await wait_until_async(lambda: one.agent.runtime.timing == PATIENT)
-        one.cluster.override_status(contact_age_ms=0 if has_contact else 120_000)
-        limiter = reconcile.JobStartLimiter(one.agent.resources, one.agent.runtime)
-        limiter.record_cluster_view_refresh()
-        view = reconcile.build_agent_cluster_view(one.cluster.state, "n1")
-        capacity = limiter.compute_start_capacity(PeerFacts(not_ready=reported_reason), frozenset(), frozenset(), view)
-        assert not capacity.refusal_reason
-        assert (capacity.pause_reason == NO_LEADER_CONTACT) != has_contact
+        one.cluster.override_status(contact_age_ms=120_000)
+        await wait_until_async(lambda: one.agent.heartbeat.facts.not_ready)
+        assert compute_capacity().pause_reason
+        assert not compute_capacity().refusal_reason
+        one.cluster.override_status(contact_age_ms=0)
+        assert not compute_capacity().refusal_reason
+        one.cluster.override_status(contact_age_ms=120_000, read_only="unfit-marker")
+        assert compute_capacity().refusal_reason == "unfit-marker"
 
 
 async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
