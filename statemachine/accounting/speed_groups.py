@@ -37,11 +37,11 @@ def assign_node_to_group(
     own_group = find_own_group(row, device, node)
     if own_group and measure_deviation_percent(row.selfplay[own_group], sample) <= MAX_DEVIATION_PERCENT:
         return row
-    row = forget_departed_nodes(state, row)
     groups = row.speed_groups or {}
     group_by_node = groups.get(device, {}) | {node: _choose_group(row, device, node, sample)}
     groups = groups | {device: dict(sorted(group_by_node.items()))}
-    return _replace_groups(row, dict(sorted(groups.items())))
+    # A node that replaces an equally fast node inherits its timing, so the departed nodes are removed last.
+    return forget_departed_nodes(state, _replace_groups(row, dict(sorted(groups.items()))))
 
 
 def _choose_group(row: PipelineTimings, device: str, node: str, sample: JobSample) -> str:

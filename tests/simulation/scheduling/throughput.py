@@ -15,7 +15,6 @@ from ringrift_cluster.protocol.overview import Bottleneck
 from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
-from statemachine.commands.peers import RemovePeer
 from statemachine.schema.jobs import Desired, Job
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -104,12 +103,11 @@ class ThroughputSimulation(HealthyFleet):
         return names
 
     def remove_nodes(self, names: list[str]) -> None:
-        """Retire nodes after copying their files to the first node."""
+        """Stop the heartbeats of nodes, after copying their files to the first node."""
         for name in names:
             digests = list(self.state.index.digests_by_holder.get(name, ()))
             self.apply(*(AddHolder(digest, self.names[0]) for digest in digests), step_ms=0)
             self.names.remove(name)
-            self.apply(RemovePeer(name, "the machine was returned"))
 
     def run(self, seconds: float) -> None:
         end_s = self.elapsed_s + seconds
