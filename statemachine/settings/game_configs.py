@@ -175,8 +175,8 @@ class Network(Struct, frozen=True, forbid_unknown_fields=True):
     #: time.
     growth: Literal["on", "off"] = "on"
     #: Promotions have stalled when this many candidates have played a gating test without a promotion. In a long run,
-    #: a quarter of all generations is required, up to four times this number. The strength trend takes precedence
-    #: if it shows progress, or a plateau of at least this many generations.
+    #: a quarter of all generations is required, up to four times this number. Progress in the strength trend
+    #: prevents growth. After 100 generations, the trend must show a plateau of at least this many generations.
     stall_candidates: Annotated[int, Meta(ge=1, le=1000)] = 5
     #: The machine time that one attempt may use, as a percentage of the machine time that the config has used before.
     attempt_percent: Annotated[int, Meta(ge=1, le=1000)] = 75

@@ -21,7 +21,7 @@ from statemachine.commands.trends import TrendVerdict
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.networks import find_first_ancestor, list_growth_attempts
 from statemachine.models.training_states import uses_training_state
-from statemachine.models.trends import get_trend_with_verdict
+from statemachine.models.trends import get_trend, get_trend_with_verdict
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
 from statemachine.schema.gauntlets import GauntletStatus
@@ -35,6 +35,8 @@ from statemachine.work.window_size import count_window_games
 GENERATIONS_PER_STALLED_CANDIDATE = 4
 #: The longest stall, in multiples of `stall_candidates`. The gate's false positives would interrupt a longer stall.
 MAX_STALL_FACTOR = 4
+#: From this generation on, only a plateau starts an attempt, because a healthy run too has most candidates rejected.
+MATURE_GENERATION = 100
 #: The delay before the next attempt doubles with each unsuccessful attempt, up to this many times.
 MAX_BACKOFF_DOUBLINGS = 4
 #: A network with more weights than this per position in the training window would mostly memorize the window.
@@ -147,6 +149,8 @@ def _explain_missing_stall(state: State, champion: Model, network: Network, tota
     plateau = get_trend_with_verdict(state, champion.config, TrendVerdict.PLATEAU)
     if plateau is not None and plateau.generation - plateau.finding.since_generation >= network.stall_candidates:
         return ""
+    if (trend := get_trend(state, champion.config)) and trend.generation >= MATURE_GENERATION:
+        return "starts when the strength trend shows a plateau"
     scaled_count = totals.generations // GENERATIONS_PER_STALLED_CANDIDATE
     required_count = min(max(scaled_count, network.stall_candidates), MAX_STALL_FACTOR * network.stall_candidates)
     candidate_count = _count_unsuccessful_candidates(state, champion)

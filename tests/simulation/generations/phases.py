@@ -130,6 +130,7 @@ def _change_fleet(run: GenerationsSimulation, generations: int) -> Iterator[Figu
 def _gain_slowly(run: GenerationsSimulation, generations: int, second_hour: Period) -> Iterator[Figure]:
     run.run_generations(generations // 2 - run.generations)
     halfway_games = _count_stored_games(run)
+    early_attempts = len(list_growth_attempts(run.state, KEY))
     run.run_generations(generations - PERIOD_GENERATIONS - run.generations)
     yield from _compare_with_young_run(run, "at the end", second_hour, halfway_games)
     yield Figure("simulated days", run.elapsed_s / DAY_S)
@@ -140,7 +141,8 @@ def _gain_slowly(run: GenerationsSimulation, generations: int, second_hour: Peri
     for kind in DECLINE_ALERTS:
         yield Figure(f"generations with the alert {kind}", run.alert_counts[kind], maximum=0)
     yield Figure("generations with the alert collapse", run.alert_counts["collapse"])
-    yield Figure("attempts to grow the network", len(list_growth_attempts(run.state, KEY)))
+    yield Figure("growth attempts in the first half", early_attempts)
+    yield Figure("later growth attempts", len(list_growth_attempts(run.state, KEY)) - early_attempts, maximum=0)
 
 
 def _compare_with_young_run(

@@ -148,7 +148,8 @@ class GenerationsSimulation(ThroughputSimulation):
             audited_match = self.state.matches[self.state.work[job.work].spec.params[AUDITED]]
             self.apply(replace(self._match(job), match=audited_match.result), step_ms=0)
         else:
-            self._record_training(job)
+            if job.config == KEY:  # The samples of a growth attempt are not the config's throughput.
+                self._record_training(job)
             self.apply(self.result(job), step_ms=0)
 
     def _games(self, job: Job) -> CompleteJob:

@@ -294,19 +294,25 @@ def test_a_larger_network_must_also_beat_the_head_of_independent_stages(beats_he
 
 
 @pytest.mark.parametrize(
-    ("verdict", "stall_candidates", "grows"),
+    ("verdict", "generation", "stall_candidates", "grows"),
     [
-        (TrendVerdict.IMPROVING, 1, False),
-        (TrendVerdict.UNKNOWN, 1, True),
-        (TrendVerdict.UNKNOWN, 100, False),
-        (TrendVerdict.PLATEAU, 100, True),
-        (TrendVerdict.PLATEAU, 500, False),
+        (TrendVerdict.IMPROVING, 50, 1, False),
+        (TrendVerdict.UNKNOWN, 50, 1, True),
+        (TrendVerdict.UNKNOWN, 200, 1, False),
+        (TrendVerdict.DECLINING, 200, 1, False),
+        (TrendVerdict.UNKNOWN, 50, 100, False),
+        (TrendVerdict.PLATEAU, 200, 100, True),
+        (TrendVerdict.PLATEAU, 200, 500, False),
     ],
 )
-def test_the_trend_takes_precedence_over_the_gate(verdict: TrendVerdict, stall_candidates: int, grows: bool) -> None:
+def test_the_trend_takes_precedence_over_the_gate(
+    verdict: TrendVerdict, generation: int, stall_candidates: int, grows: bool
+) -> None:
     fleet = GrowingFleet(None)
     fleet.run_rounds(20)
     row = fleet.state.training_lines[KEY]
-    fleet.apply(RecordTrend(KEY, replace(row.trend, generation=200, finding=TrendFinding(verdict)), row.trend_seq))
+    fleet.apply(
+        RecordTrend(KEY, replace(row.trend, generation=generation, finding=TrendFinding(verdict)), row.trend_seq)
+    )
     decision = decide_growth(fleet.state, KEY, fleet.config, replace(NETWORK, stall_candidates=stall_candidates))
     assert (decision.start is not None) is grows
