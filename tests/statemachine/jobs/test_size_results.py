@@ -19,7 +19,7 @@ from statemachine.accounting.program_limits import (
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import PROGRAM_LIMITS
+from statemachine.feature_levels import PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.figures import Totals
 from statemachine.settings import Limits, Timing
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -54,7 +54,7 @@ HOUR_MS = 3_600_000
 
 
 class SizedCluster(LineCluster):
-    def __init__(self, level: int = PROGRAM_LIMITS, other_nodes: str = "b") -> None:
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, other_nodes: str = "b") -> None:
         super().__init__(keeps_state=False, level=level)
         self.apply_steps(*map(join_node, other_nodes), change_setting("timing", Timing(backoff_ms=1)))
         self.apply_steps(change_setting("limits", Limits(failures_before_hold=100)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import SPEED_GROUPS, TRAINING_OVERHEAD
+from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TRAINING_OVERHEAD
 from statemachine.jobs.hung_jobs import MIN_GAP_SAMPLES, explain_if_hung
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
@@ -16,7 +16,7 @@ NODES = dict.fromkeys("ab", "")
 
 
 @pytest.mark.parametrize(
-    ("level", "min_share", "max_share"), [(TRAINING_OVERHEAD, 0.01, 0.03), (TRAINING_OVERHEAD - 1, 0.4, 1)]
+    ("level", "min_share", "max_share"), [(SUPPORTED_FEATURE_LEVEL, 0.01, 0.03), (TRAINING_OVERHEAD - 1, 0.4, 1)]
 )
 def test_the_fixed_time_of_a_trainer_without_a_step_schedule_is_work(
     level: int, min_share: float, max_share: float
@@ -51,10 +51,10 @@ def test_a_stopped_first_job_is_charged_without_start_up() -> None:
 @pytest.mark.parametrize(
     ("level", "node", "duration_ms", "samples"),
     [
-        (SPEED_GROUPS, "b", 100_000, 1),
-        (SPEED_GROUPS, "b", 2_000, 1),
-        (SPEED_GROUPS, "b", 12_000, 2),
-        (SPEED_GROUPS, "a", 100_000, 2),
+        (SUPPORTED_FEATURE_LEVEL, "b", 100_000, 1),
+        (SUPPORTED_FEATURE_LEVEL, "b", 2_000, 1),
+        (SUPPORTED_FEATURE_LEVEL, "b", 12_000, 2),
+        (SUPPORTED_FEATURE_LEVEL, "a", 100_000, 2),
         (SPEED_GROUPS - 1, "b", 100_000, 2),
     ],
 )

@@ -13,7 +13,7 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3, StartGauntlet
 from statemachine.commands.models import RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import SOUND_MODELS
+from statemachine.feature_levels import SOUND_MODELS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models import training_line
 from statemachine.models.gate_role import is_gate_required
 from statemachine.models.rejections import was_skipped
@@ -245,7 +245,9 @@ def test_a_model_that_cannot_play_is_a_collapse_before_any_games(pacing: str) ->
     assert has_alert(cluster) is (pacing == "independent")
 
 
-@pytest.mark.parametrize(("level", "heads"), [(SOUND_MODELS, ["g2", "g2", "g0"]), (SOUND_MODELS - 1, ["g0"] * 3)])
+@pytest.mark.parametrize(
+    ("level", "heads"), [(SUPPORTED_FEATURE_LEVEL, ["g2", "g2", "g0"]), (SOUND_MODELS - 1, ["g0"] * 3)]
+)
 def test_training_returns_to_the_newest_sound_model_twice_and_then_to_the_champion(level: int, heads) -> None:
     cluster = LineCluster(keeps_state=False, pacing="independent", level=level)
     cluster.train("g1", "g2")

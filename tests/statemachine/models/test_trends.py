@@ -16,7 +16,7 @@ from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.commands.models import PromoteModel, RefuseModel
 from statemachine.commands.trends import RecordTrend, TrendFinding, TrendVerdict
 from statemachine.errors import Code
-from statemachine.feature_levels import STRENGTH_TRENDS
+from statemachine.feature_levels import STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.trends import get_trend
 from statemachine.schema.timings import PipelineTimings, TimeAccount
 from statemachine.settings.cluster import Retention
@@ -36,7 +36,7 @@ from tests.support.training_lines import BRANCH, LineCluster
 class TrendCluster(LineCluster):
     """A config without a gate, which retains a single former champion."""
 
-    def __init__(self, *, keeps_state: bool = False, level: int = STRENGTH_TRENDS) -> None:
+    def __init__(self, *, keeps_state: bool = False, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         super().__init__(keeps_state=keeps_state, level=level, pacing="independent")
         self.apply_steps(change_setting("retention", Retention(former_models=1)))
         self.change_gate(promote="always", stage=replace(self.state.config(CONFIG).gate.stage, max_attempts=1))
@@ -105,10 +105,10 @@ def test_a_rollback_undoes_the_whole_decline_of_a_trainer_without_state(keeps_st
 @pytest.mark.parametrize(
     ("keeps_state", "promote", "level", "status"),
     [
-        (False, "always", STRENGTH_TRENDS, "rejected"),
+        (False, "always", SUPPORTED_FEATURE_LEVEL, "rejected"),
         (False, "always", STRENGTH_TRENDS - 1, "candidate"),
-        (False, "test", STRENGTH_TRENDS, "candidate"),
-        (True, "always", STRENGTH_TRENDS, "candidate"),
+        (False, "test", SUPPORTED_FEATURE_LEVEL, "candidate"),
+        (True, "always", SUPPORTED_FEATURE_LEVEL, "candidate"),
     ],
 )
 def test_a_waiting_candidate_does_not_undo_a_rollback(keeps_state: bool, promote: str, level: int, status: str) -> None:

@@ -6,14 +6,14 @@ import pytest
 
 from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from statemachine.commands.peers import DrainPeer
-from statemachine.feature_levels import SPEED_GROUPS
+from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL
 from tests.support.state_machine import CONFIG
 from tests.support.timed_jobs import JOB_MS, START_MS, TimedPipeline
 
 SLOW_GAMES, FAST_GAMES = (JOB_MS - START_MS) / 200, (JOB_MS - START_MS) / 20
 
 
-@pytest.mark.parametrize("level", [SPEED_GROUPS - 1, SPEED_GROUPS])
+@pytest.mark.parametrize("level", [SPEED_GROUPS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_device_types_count_by_their_present_slots(level: int) -> None:
     pipeline = TimedPipeline({"a": "T4", "b": "T4", "unmeasured": "L4", "fast": "H100"}, level)
     pipeline.measure_nodes(a=200, fast=20)
