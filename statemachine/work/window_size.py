@@ -9,6 +9,7 @@ import math
 
 from msgspec.structs import replace
 
+from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
 from statemachine.accounting.program_limits import (
     STEPS,
     WINDOW_GAMES,
@@ -29,6 +30,8 @@ WINDOW_EXPONENT = 0.65
 BUCKET_CAPACITY = 4
 #: A window exceeds the trainer's memory by this factor, so that each job shows whether more games fit by now.
 MEMORY_MARGIN = 17 / 16
+#: The part of a training job's time limit that its optimizer steps may need.
+MAX_TIMEOUT_SHARE = 0.5
 
 
 def count_games_of_generation(config: GameConfig, totals: Totals) -> int:
@@ -64,7 +67,18 @@ def count_trainable_games(state: State, key: str, config: GameConfig, steps_per_
         games = min(games, window_limit.size)
     if steps_per_game and (steps_limit := find_size_limit(state, key, STEPS)):
         games = min(games, steps_limit.size / steps_per_game)
-    return games
+    return min(games, _count_games_within_time_limit(state, key, config, steps_per_game))
+
+
+def _count_games_within_time_limit(state: State, key: str, config: GameConfig, steps_per_game: float) -> float:
+    """After a delay, a job takes several generations. Its timeout would reveal too many steps only hours later."""
+    row = state.timings.get(key)
+    if not steps_per_game or row is None or row.training is None or row.training.unit != STEPS:
+        return math.inf
+    estimate = estimate_duration(row.training, get_selfplay_fixed_ms(row))
+    timeout_ms = config.training.stage.timeout_ms or state.timing.job_timeout_ms("training")
+    steps = MAX_TIMEOUT_SHARE * timeout_ms * estimate.size / estimate.work_ms
+    return max(steps / steps_per_game, state.stored_configs[key].training.games_between)
 
 
 def count_games_to_retain(state: State, key: str, config: GameConfig, totals: Totals) -> int:

@@ -12,6 +12,7 @@ from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game
 from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import Totals
+from statemachine.schema.timings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window_size import count_trainable_games, count_window_games
@@ -60,9 +61,9 @@ class Trainer:
 
 
 def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, steps_percent: int) -> Trainer | None:
-    """Return the trainer of a config with these stored settings, or None if it has not completed a job yet."""
+    """Return the trainer of a config with these stored settings, or None if none of its jobs has been measured."""
     timing = state.timings[key].training
-    if timing is None:
+    if timing is None or _predates_step_schedule(timing, config):
         return None
     steps_per_game = config.training.steps_per_thousand_games * steps_percent / 100_000
     window_games = count_window_games(state, key, config, structs.replace(totals, games_at_training=totals.games))
@@ -82,6 +83,13 @@ def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, 
     return Trainer(
         estimate.start_ms, estimate.work_ms / estimate.size, min_games, max_games, is_limit_known, window_games
     )
+
+
+def _predates_step_schedule(timing: Timing, config: GameConfig) -> bool:
+    """Jobs without the schedule can suggest that games cost no time, and so allow a job with hours of steps."""
+    training = config.training
+    has_own_steps = any(STEPS in params for params in training.params_by_games.values())
+    return timing.unit != STEPS and training.steps_per_thousand_games > 0 and not has_own_steps
 
 
 def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) -> int:

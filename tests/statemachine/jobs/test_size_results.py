@@ -7,6 +7,8 @@ import math
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.training.throughput import measure_trainer
+from statemachine.accounting.durations import add_sample
 from statemachine.accounting.program_limits import (
     GAMES_PER_JOB,
     GROUPS_PER_JOB,
@@ -21,6 +23,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.figures import Totals
+from statemachine.schema.timings import JobSample, PipelineTimings
 from statemachine.settings import Limits, Timing
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Input, Needs
@@ -158,7 +161,8 @@ def test_steps_are_limited_by_time_but_not_by_memory(error_class, limit) -> None
     cluster = SizedCluster()
     cluster.succeed(200, steps="300")
     cluster.fail(200, error_class=error_class, steps="900")
-    assert (cluster.get_limit(STEPS), cluster.count_trainable()) == (limit, limit or math.inf)
+    assert cluster.get_limit(STEPS) == limit
+    assert min(cluster.count_trainable(), AGED.games) == (limit or AGED.games)
 
 
 def test_steps_that_a_schedule_sets_are_not_limited() -> None:
@@ -331,3 +335,28 @@ def test_an_earlier_level_stores_nothing_and_limits_only_generations() -> None:
     cluster.fail(4_000)
     assert (cluster.count_window(), cluster.count_trainable()) == (window_games, 1_600)
     assert not cluster.state.timings[CONFIG].limits
+
+
+def build_timed_cluster(unit: str) -> SizedCluster:
+    """Return a cluster whose trainer has needed one second per step or game."""
+    cluster = SizedCluster()
+    timing = add_sample(None, JobSample(100, 0, 100_000), unit, now_ms=0)
+    cluster.state.timings[CONFIG] = PipelineTimings(CONFIG, training=timing)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("unit", "timeout_ms", "games"), [(STEPS, HOUR_MS, 1_800), (STEPS, 60_000, 100), ("games", HOUR_MS, math.inf)]
+)
+def test_the_steps_of_a_generation_fit_into_the_time_limit(unit: str, timeout_ms: int, games: float) -> None:
+    cluster = build_timed_cluster(unit)
+    config = cluster.state.config(CONFIG)
+    config = replace(config, training=replace(config.training, stage=replace(STAGE, timeout_ms=timeout_ms)))
+    assert count_trainable_games(cluster.state, CONFIG, config, steps_per_game=1) == games
+
+
+@pytest.mark.parametrize(("unit", "is_measured"), [(STEPS, True), ("games", False)])
+def test_jobs_from_before_a_step_schedule_do_not_measure_the_trainer(unit: str, is_measured: bool) -> None:
+    state = build_timed_cluster(unit).state
+    trainer = measure_trainer(state, CONFIG, state.config(CONFIG), AGED, steps_percent=100)
+    assert (trainer is not None) == is_measured
