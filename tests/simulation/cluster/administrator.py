@@ -28,9 +28,10 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.types import Evidence
 from statemachine.work import project_versions
 from tests.simulation.cluster.oracle.spending import SpendingOracle
-from tests.simulation.cluster.programs import GROWING_CONFIG, Programs, Weights
+from tests.simulation.cluster.programs import GROWING_CONFIG, Programs
 from tests.simulation.cluster.scenario import CONFIGS, PROJECT
 from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.strengths import Weights
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting, digest_of

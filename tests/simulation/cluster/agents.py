@@ -25,7 +25,7 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.inputs import Fetch, Inputs
 from tests.simulation.cluster.machines import Defect, Machine, Process
 from tests.simulation.cluster.outputs import SimulatedUploader
-from tests.simulation.cluster.programs import START_ERROR, Programs, is_from_user
+from tests.simulation.cluster.programs import MEMORY_ERROR, START_ERROR, Programs, is_from_user
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
@@ -221,7 +221,11 @@ class Agents:
             del machine.preparations[job.job]
             remaining_ms = duration_ms // (2 if checkpoint else 1)
             machine.processes[job.job] = Process(
-                job.fence, duration_ms, remaining_ms, job.full_lease_ms or job.lease_ms
+                job.fence,
+                duration_ms,
+                remaining_ms,
+                job.full_lease_ms or job.lease_ms,
+                self._programs.runs_out_of_memory(job),
             )
             for observe in self.start_observers:
                 observe(job)
@@ -265,6 +269,8 @@ class Agents:
             self.fail_job(machine, job, "user", "an argument is missing")
         elif self.checkpoints.is_torn(job):
             self.fail_job(machine, job, "user", LOAD_ERROR)
+        elif process.lacks_memory:
+            self.fail_job(machine, job, "oom", MEMORY_ERROR)
         elif self._world.rng.random() < self.failure_chance:
             self.fail_job(machine, job, "user", "the program failed")
         elif process.remaining_ms <= 0:

@@ -9,9 +9,9 @@ from statemachine.schema.work import OPEN_WORK
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.disks import Disks
-from tests.simulation.cluster.machines import GANG_NETWORK, Disk, Machine, build_facts
+from tests.simulation.cluster.machines import GANG_NETWORK, GPU_SPEEDS, Disk, Machine, build_facts
 from tests.simulation.cluster.memory_kills import kill_node_with_jobs, restart_killed_node
-from tests.simulation.cluster.programs import SHUFFLE
+from tests.simulation.cluster.programs import BREAKABLE_STAGES
 from tests.simulation.cluster.scenario import CONFIGS, POD_JOIN_TOKEN
 from tests.simulation.cluster.units import GIB, MIB
 from tests.simulation.cluster.world import World
@@ -79,14 +79,15 @@ class Faults:
             self._world.machines[name].power_on()
 
     def _break_stage(self) -> None:
-        stage = self._rng.choice(CONFIGS), SHUFFLE
+        stage = self._rng.choice(CONFIGS), self._rng.choice(BREAKABLE_STAGES)
         self._world.record_event("bug", stage)
         self._agents.broken_stages.add(stage)
         self._world.schedule(self._rng.uniform(15, 45), partial(self._agents.broken_stages.discard, stage))
 
     def _start_pod(self) -> None:
         name = f"pod-{self._world.next_serial()}"
-        facts = build_facts(name, gpus=1, labels=self._rng.choice(((), (GANG_NETWORK,))))
+        gpu_model = self._rng.choice(("L4", *GPU_SPEEDS))
+        facts = build_facts(name, gpus=1, gpu_model=gpu_model, labels=(GANG_NETWORK,) if gpu_model == "L4" else ())
         pod = Machine(name, facts, is_ephemeral=True, join_token=POD_JOIN_TOKEN)
         pod.stops_before_joining = self._rng.random() < 0.1
         self._world.machines[name] = pod

@@ -60,7 +60,11 @@ class Rule(StrEnum):
     PAUSES = "pauses"
     #: A network grows only after a stall and a win, and within its budget.
     GROWTH = "growth"
-    #: Machines do not stay idle while a config could use them, and a collapsed model neither plays nor is trained on.
+    #: The head keeps healthy training, and collapses and alerts agree with the true strengths.
+    LEARNING = "learning"
+    #: Windows and generations suit the trainer's true memory and start-up.
+    SIZES = "sizes"
+    #: Self-play neither leaves machines idle nor runs far ahead, and a collapsed model neither plays nor is trained on.
     PACING = "pacing"
     #: The state is consistent, and no transition or controller fails.
     CONSISTENCY = "consistency"

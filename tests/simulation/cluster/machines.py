@@ -17,6 +17,8 @@ from tests.simulation.cluster.units import GIB
 GANG_NETWORK = "gang-network:east"
 STORAGE = "storage"
 BAD_NODE = "bad"
+#: The speed of self-play and matches on each GPU model. Any other model has the speed 1.
+GPU_SPEEDS = {"T4": 0.25, "L4": 1, "A100": 2.5}
 
 
 class Defect(StrEnum):
@@ -65,6 +67,7 @@ class Process:
     remaining_ms: int
     #: The time without an acknowledged heartbeat after which the program is killed.
     lease_ms: int
+    lacks_memory: bool = False
 
 
 @dataclass
@@ -88,6 +91,8 @@ class Machine:
     is_ephemeral: bool = False
     is_rented: bool = False
     defect: Defect | None = None
+    #: The speed relative to other machines with the same GPU model, for example because of the CPU.
+    speed_factor: float = 1
     gpu_environment: GpuEnvironment = field(default_factory=GpuEnvironment)
     #: The size of the store above which the node evicts copies, or 0 if it has no quota.
     quota_bytes: int = 0
@@ -123,6 +128,10 @@ class Machine:
     hungry_job: str = ""
     #: When the machine last ran a program, or None if it never did.
     worked_at_ms: int | None = None
+
+    @property
+    def speed(self) -> float:
+        return self.speed_factor * GPU_SPEEDS.get(self.facts.gpus[0].name, 1) if self.facts.gpus else 1
 
     @property
     def is_permanent(self) -> bool:

@@ -2,59 +2,45 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.jobs import CompleteJob
-from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.types import MatchResult, Output, Tally
 from statemachine.work import chains
+from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.strengths import BASELINE_ELO, LearningCurve, Weights, compute_expected_score
+from tests.simulation.cluster.trainers import POSITIONS_PER_GAME, USUAL_MINUTES, Trainer
 from tests.simulation.cluster.units import MIB, MINUTE_MS
 from tests.simulation.cluster.world import SMALL_FILE_BYTES, World
 from tests.support.state_machine import digest_of
 
 #: The stages before and after training.
 SHUFFLE, PACK = "shuffle", "pack"
+#: The stages that can have a bug with which they fail on every node.
+BREAKABLE_STAGES = (SHUFFLE, "training", PACK)
 #: A config whose network is too small, in the seeds that have it. Its training keeps no state.
 GROWING_CONFIG = "tiny_2p"
-DURATION_MINUTES = {"training": 12, "selfplay": 4, "evaluation": 2, "report": 6, "command": 6}
-#: The games, groups or new games for which those durations hold, and the part of them that is start-up.
-USUAL_SIZES, START_SHARE = {"selfplay": 50, "evaluation": 20, "training": 600}, 0.05
-MAX_TRAINING_FACTOR = 2
+DURATION_MINUTES = {"selfplay": 4, "evaluation": 2, "report": 6, "command": 6}
+#: The games or groups for which those durations hold, and the part of them that is start-up.
+USUAL_SIZES, START_SHARE = {"selfplay": 50, "evaluation": 20}, 0.05
 #: The sizes of the kinds of outputs that take time on a slow link.
 OUTPUT_BYTES = {"model": 32 * MIB, "rows": 64 * MIB, TRAINING_STATE: 256 * MIB}
-#: The Elo that a training job adds. Most gains are too small for a promotion.
-ELO_GAINS = (-60, 0, 0, 150)
-ELO_GAINS_WITH_COLLAPSES = (*ELO_GAINS, *ELO_GAINS, -300)
-BASELINE_ELO = -400
-#: The best rating of a network that can grow, and how far a training job stays below it.
-ELO_PER_CHANNEL = 20
-ELO_SHORTFALLS = (0, 0, 400)
 #: The advantage that a biased node gives the weaker player, whatever the real difference is.
 BIASED_ELO = 500
 #: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
 CRASH_CHANCES = (0.4, 0.9)
 START_ERROR = "a shared library is missing"
+MEMORY_ERROR = "the window does not fit into memory"
 #: The parameter that tells the oracle that a user has added an item. The product ignores it.
 USER_MARK = "sent_by_user"
-
-
-@dataclass(frozen=True, slots=True)
-class Weights:
-    """The truth about a model, which the cluster cannot see."""
-
-    elo: int = 0
-    #: The training state that belongs to these weights, or empty if there is none.
-    state: str = ""
-    #: The width of a network that can grow, or 0 for any other network.
-    channels: int = 0
-    #: The model from which training started.
-    parent: str = ""
 
 
 class Programs:
@@ -63,29 +49,61 @@ class Programs:
         self.weights: dict[str, Weights] = {}
         #: The number of training jobs behind each training state.
         self.training_counts: dict[str, int] = {"": 0}
-        # A directed scenario replaces these values to decide which models win.
-        self.elo_gains: tuple[int, ...] = ELO_GAINS
-        self.elo_per_channel = ELO_PER_CHANNEL
-        self.elo_shortfalls: tuple[int, ...] = ELO_SHORTFALLS
+        self.curve = LearningCurve()
+        #: The training program of each config, which its branches run too.
+        self.trainers: dict[str, Trainer] = {}
+
+    def get_trainer(self, key: str) -> Trainer:
+        return self.trainers.get(self._world.state.index.root_config(key), Trainer())
 
     def draw_duration_ms(self, job: Job) -> int:
-        minutes = DURATION_MINUTES.get(job.work_type, 1) * self._compute_relative_size(job)
-        return int(minutes * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
+        return int(self._compute_minutes(job) * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
 
-    def _compute_relative_size(self, job: Job) -> float:
-        """Return the factor by which a job with an automatic size takes longer than usual."""
+    def _compute_minutes(self, job: Job) -> float:
         state = self._world.state
         work, config = state.work[job.work], state.config(job.config)
-        if config is None or not config.training.is_independent or is_from_user(work):
-            return 1
         if job.work_type == "training":
-            size = int(work.spec.params["games_seen"]) - state.totals[job.config].games_at_training
-        else:
-            size = job.games or int(work.spec.params.get("groups", 0))
-        if not size or job.work_type not in USUAL_SIZES:
-            return 1
-        factor = START_SHARE + (1 - START_SHARE) * max(size, 0) / USUAL_SIZES[job.work_type]
-        return min(factor, MAX_TRAINING_FACTOR) if job.work_type == "training" else factor
+            return USUAL_MINUTES if is_from_user(work) else self._compute_training_minutes(job, work)
+        minutes = DURATION_MINUTES.get(job.work_type, 1)
+        if job.work_type not in USUAL_SIZES or is_from_user(work):
+            return minutes
+        size = usual_size = USUAL_SIZES[job.work_type]
+        if config is not None and config.training.is_independent:
+            size = job.games or int(work.spec.params.get("groups", usual_size))
+        speed = self._world.machines[job.peer].speed
+        return minutes * (START_SHARE + (1 - START_SHARE) * size / usual_size / speed)
+
+    def _compute_training_minutes(self, job: Job, work: Work) -> float:
+        members = (job, *list_gang_members(self._world.state.jobs, job))
+        machines = filter(None, (self._world.machines.get(member.peer) for member in members))
+        # A trainer prepares its batches on the CPU, so it depends less on the GPU than self-play does.
+        speed = math.sqrt(min(machine.speed for machine in machines))
+        steps = int(work.spec.params.get("steps", 0))
+        return self.get_trainer(job.config).compute_minutes(self.count_window_games(work), steps) / speed
+
+    def _list_window(self, training: Work) -> list[Artifact]:
+        """Return the game files of a training item or of the stages before it, oldest first."""
+        state = self._world.state
+        digests = (digest for item in list_training_and_preprocessing_items(state, training) for digest in item.reads)
+        files = filter(None, map(state.artifacts.get, digests))
+        return sorted((file for file in files if file.kind == "games"), key=lambda file: file.seq)
+
+    def count_window_games(self, training: Work) -> int:
+        return sum(file.counts.get("games", 0) for file in self._list_window(training))
+
+    def list_played_files(self, training: Work) -> list[Artifact]:
+        """Return the window without the imported files."""
+        return [file for file in self._list_window(training) if file.digest in self._world.file_sizes]
+
+    def runs_out_of_memory(self, job: Job) -> bool:
+        """Only an automatic size can be too large. A user who fixes the window chooses a size that fits."""
+        state = self._world.state
+        work, config = state.work[job.work], state.config(job.config)
+        if job.work_type != "training" or is_from_user(work):
+            return False
+        if config is None or not config.training.is_automatic("window_games"):
+            return False
+        return self.get_trainer(job.config).runs_out_of_memory(self.count_window_games(work))
 
     def lacks_arguments(self, work: Work) -> bool:
         """Return whether a user has omitted something that the item's program needs."""
@@ -127,30 +145,30 @@ class Programs:
         # An agent does not store the state of a stopped program, which may be half written.
         model = _build_output(job, "model")
         self.weights[model.digest] = self._draw_trained_weights(work, find_input(work, "state"))
-        return CompleteJob(job.job, job.fence, outputs=(model,), stopped=True)
+        metrics = self.get_trainer(job.config).build_metrics(self.count_window_games(work))
+        return CompleteJob(job.job, job.fence, metrics=metrics, outputs=(model,), stopped=True)
 
     def _play_games(self, job: Job, share: float) -> CompleteJob:
         games = int(self._world.cluster.result(job).counts["games"] * share)
         counts = {"games": max(games, 1)}
         output = _build_output(job, "games", counts)
-        return CompleteJob(job.job, job.fence, counts=counts | {"moves": 20 * counts["games"]}, outputs=(output,))
+        return CompleteJob(
+            job.job, job.fence, counts=counts | {"moves": POSITIONS_PER_GAME * counts["games"]}, outputs=(output,)
+        )
 
     def _train(self, job: Job, work: Work) -> CompleteJob:
         model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)
+        metrics = self.get_trainer(job.config).build_metrics(self.count_window_games(work))
         if work.spec.template != "train":
             self.weights[model.digest] = self._draw_trained_weights(work, state="")
-            return CompleteJob(job.job, job.fence, outputs=(model,))
+            return CompleteJob(job.job, job.fence, metrics=metrics, outputs=(model,))
         self.weights[model.digest] = self._draw_trained_weights(work, state.digest)
         self.training_counts[state.digest] = self.training_counts[find_input(work, "state")] + 1
-        return CompleteJob(job.job, job.fence, outputs=(model, state))
+        return CompleteJob(job.job, job.fence, metrics=metrics, outputs=(model, state))
 
     def _draw_trained_weights(self, work: Work, state: str) -> Weights:
-        parent, rng = find_input(work, "init"), self._world.rng
-        initial = self.weights[parent]
-        if initial.channels:
-            best_elo = self.elo_per_channel * initial.channels
-            return Weights(best_elo - rng.choice(self.elo_shortfalls), state, initial.channels, parent)
-        return Weights(initial.elo + rng.choice(self.elo_gains), state, parent=parent)
+        parent = find_input(work, "init")
+        return self.curve.draw_trained_weights(self._world.rng, parent, self.weights[parent], state)
 
     def _play_match(self, job: Job, work: Work) -> CompleteJob:
         params, rng = work.spec.params, self._world.rng
@@ -183,10 +201,6 @@ class Programs:
 
     def _player_elo(self, player: str) -> int:
         return self.weights.get(player.partition("@")[0], Weights(BASELINE_ELO)).elo
-
-
-def compute_expected_score(elo: float) -> float:
-    return 1 / (1 + 10 ** (-elo / 400))
 
 
 def is_from_user(work: Work) -> bool:

@@ -18,9 +18,8 @@ from tests.simulation.cluster.findings import Finding, Rule
 from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.pauses import PausingUser
-from tests.simulation.cluster.programs import ELO_GAINS_WITH_COLLAPSES
 from tests.simulation.cluster.promotions import PromotingUser
-from tests.simulation.cluster.scenario import CONFIGS, Scenario, make_stages_independent
+from tests.simulation.cluster.scenario import CONFIGS, Scenario, draw_trainer, make_stages_independent
 from tests.simulation.cluster.simulation import Simulation, adapt_product
 from tests.simulation.cluster.submitter import Submitter
 from tests.simulation.cluster.trials import TrialUser
@@ -57,7 +56,7 @@ class RandomRun(Simulation):
             world, is_active=has_growing_config(seed), has_independent_stages=self.scenario.has_independent_stages
         )
         self._faults = Faults(world, self.agents, self.storage.disks)
-        self._users = Users(world, self.storage)
+        self._users = Users(world, self.storage, self.programs)
         self._submitter = Submitter(world)
 
     def start_cluster(self) -> None:
@@ -75,11 +74,12 @@ class RandomRun(Simulation):
             self.progress.expect_models(key)
         self._run_until(UPGRADE_HOURS, lambda: False)
         self.administrator.raise_feature_level()
-        for key, replace_jobs in zip(CONFIGS, scenario.replace_jobs, strict=True):
+        self.programs.curve = scenario.draw_learning_curve(world.rng)
+        for key, replace_jobs, workload in zip(CONFIGS, scenario.replace_jobs, scenario.workloads, strict=True):
             config = replace(world.state.stored_configs[key], replace_jobs=replace_jobs)
+            config, self.programs.trainers[key] = draw_trainer(world.rng, config, workload)
             assert world.request(change_setting(f"config/{key}", config))
         if scenario.has_independent_stages:
-            self.programs.elo_gains = ELO_GAINS_WITH_COLLAPSES
             for key in CONFIGS:
                 config = make_stages_independent(world.rng, world.state.stored_configs[key])
                 assert world.request(change_setting(f"config/{key}", config))
@@ -115,6 +115,7 @@ class RandomRun(Simulation):
     def recover(self) -> None:
         """Stop the faults. The bad node and manual promotions stay, and must not keep any config from training."""
         self.agents.failure_chance = self.provider.failure_chance = 0
+        self.programs.curve.collapse_chance = 0
         self._users.end_surplus_branches()
         self._users.is_active = False
         self._pausing_user.remove_pauses_and_limits()

@@ -21,6 +21,8 @@ from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
 from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
 from tests.simulation.cluster.programs import PACK, SHUFFLE
+from tests.simulation.cluster.strengths import LearningCurve
+from tests.simulation.cluster.trainers import Trainer, Workload
 from tests.simulation.cluster.units import GIB, HOUR_MS, MIB, MINUTE_MS
 from tests.support.state_machine import change_setting, digest_of
 
@@ -70,6 +72,8 @@ class Scenario:
     has_nat: bool
     #: The `replace_jobs` that the operator gives each config, once the cluster has the newest level.
     replace_jobs: tuple[bool | None, ...]
+    #: The training program of each config.
+    workloads: tuple[Workload, ...]
 
     @classmethod
     def draw(cls, seed: int, rng: random.Random) -> Scenario:
@@ -87,6 +91,14 @@ class Scenario:
             has_independent_stages=seed % 4 != 0,
             has_nat=rng.random() < 0.5,
             replace_jobs=tuple(rng.choices((True, False, None), weights=(4, 1, 1), k=len(CONFIGS))),
+            workloads=tuple(rng.choices(list(Workload), k=len(CONFIGS))),
+        )
+
+    def draw_learning_curve(self, rng: random.Random) -> LearningCurve:
+        return LearningCurve(
+            halving_jobs=rng.choice((2, 20)),
+            scatter_elo=rng.choice((10, 25)),
+            collapse_chance=0.1 if self.has_independent_stages else 0,
         )
 
     def build_machines(self, rng: random.Random) -> list[Machine]:
@@ -94,9 +106,12 @@ class Scenario:
         for name in ("nas-1", "nas-2")[: self.storage_nodes]:
             facts = build_facts(name, slots=0, labels=(STORAGE,))
             machines.append(Machine(name, facts, join_token=NODE_JOIN_TOKEN))
-        for name in ("gpu-1", "gpu-2"):
+        # A gang needs GPUs of one model, so these machines differ in speed without reporting it.
+        speed_factors = {"gpu-1": 1, "gpu-2": rng.choice((0.5, 1, 2))}
+        for name, speed_factor in speed_factors.items():
             facts = build_facts(name, gpus=rng.choice((1, 2)), labels=(GANG_NETWORK,))
             machine = Machine(name, facts, join_token=NODE_JOIN_TOKEN, quota_bytes=rng.choice(QUOTA_BYTES))
+            machine.speed_factor = speed_factor
             machine.gpu_environment = rng.choice(GPU_ENVIRONMENTS)
             machine.is_behind_nat = self.has_nat and name == "gpu-2"
             machines.append(machine)
@@ -139,6 +154,14 @@ class Scenario:
         gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
         varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
         return convert_struct_to_type(convert_to_feature_level(varied_config, self.first_level), GameConfig)
+
+
+def draw_trainer(rng: random.Random, config: GameConfig, workload: Workload) -> tuple[GameConfig, Trainer]:
+    """Return a config whose window may grow, and a trainer whose memory that window may outgrow."""
+    steps = 1_000 if workload is Workload.SCHEDULED else 0
+    training = replace(config.training, steps_per_thousand_games=steps, window_growth_percent=rng.choice((0, 40)))
+    memory_games = 2 * max(training.window_games, training.games_between)
+    return replace(config, training=training), Trainer(workload, memory_games)
 
 
 def make_stages_independent(rng: random.Random, config: GameConfig) -> GameConfig:

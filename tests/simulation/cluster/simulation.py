@@ -10,11 +10,9 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from statemachine.query_results import Alarm
 from statemachine.schema.figures import Totals
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.work import LIVE_WORK
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
@@ -29,6 +27,8 @@ from tests.simulation.cluster.oracle.copies import CopiesOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
+from tests.simulation.cluster.oracle.idleness import IdlenessOracle
+from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.memory_kills import MemoryKillOracle
 from tests.simulation.cluster.oracle.pacing import PacingOracle
@@ -42,10 +42,12 @@ from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.results import ResultOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
 from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
+from tests.simulation.cluster.oracle.sizes import SizeOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
+from tests.simulation.cluster.oracle.unread_games import UnreadGamesOracle
 from tests.simulation.cluster.oracle.verdicts import VerdictOracle
 from tests.simulation.cluster.outputs import wait_for_next_step
 from tests.simulation.cluster.programs import Programs
@@ -85,7 +87,10 @@ class Simulation:
         self.pilots = PilotOracle(world, self.provider.queue)
         self._scaling = Scaling(world, self.provider, loop)
         training = TrainingOracle(world, programs)
-        self._files = FileOracle(world, training)
+        self._learning = LearningOracle(world, programs, training)
+        unread_games = UnreadGamesOracle(world)
+        sizes = SizeOracle(world, programs)
+        self._files = FileOracle(world, training, self._learning, unread_games)
         self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
         self.progress = ProgressOracle(world, training)
         self._recovery = RecoveryOracle(world, self.progress)
@@ -99,6 +104,7 @@ class Simulation:
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
         self._pacing = PacingOracle(world, training)
+        self._idleness = IdlenessOracle(world)
         self._alerts = AlertsOracle(world)
         self._announcements = AnnouncementOracle(world)
         self._stalls = StallOracle(world)
@@ -111,6 +117,7 @@ class Simulation:
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
         self.agents.start_observers.append(self._replacements.observe_start)
+        self.agents.start_observers.append(self.progress.observe_start)
         retries = RetriesOracle(world)
         self.agents.start_observers.append(retries.observe_start)
         memory_kills = MemoryKillOracle(world)
@@ -132,6 +139,10 @@ class Simulation:
             self._spending.observe_restore,
             self._pauses.observe_restore,
             self._pacing.observe_restore,
+            self._idleness.observe_restore,
+            self._learning.observe_restore,
+            unread_games.observe_restore,
+            sizes.observe_restore,
             self._stalls.observe_restore,
             self._transfers.observe_restore,
             self._results.observe_restore,
@@ -148,29 +159,19 @@ class Simulation:
         started_at_ms = self.world.now_ms
         totals_at_start = dict(self.world.state.totals)
 
-        def have_all_trained() -> bool:
-            return not self.progress.list_configs_without_model(started_at_ms)
+        while late_configs := self.progress.list_configs_without_model(started_at_ms):
+            overdue_ms = self.world.now_ms - started_at_ms - RECOVERY_HOURS * HOUR_MS
+            for key in late_configs:
+                if overdue_ms > 0 and overdue_ms > self._compute_extra_ms(key, totals_at_start):
+                    self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
+            if self.world.findings.by_rule:
+                return
+            self.step()
 
-        self._run_until(RECOVERY_HOURS, have_all_trained)
-        late_configs = self.progress.list_configs_without_model(started_at_ms)
-        if all(
-            self._may_need_longer(key)
-            or self._lacks_capacity(key, totals_at_start)
-            or self._is_slowed_by_branches(key, totals_at_start)
-            for key in late_configs
-        ):
-            self._run_until(RECOVERY_HOURS, have_all_trained)
-        if self.world.findings.by_rule:
-            return
-        for key in self.progress.list_configs_without_model(started_at_ms):
-            self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
-
-    def _may_need_longer(self, key: str) -> bool:
-        """Return whether a config's training job is running, or its automatic generation can take several hours."""
-        state = self.world.state
-        training = find_unfinished_training_item(state, key)
-        is_enlarged = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
-        return is_enlarged or (training is not None and training.status in LIVE_WORK)
+    def _compute_extra_ms(self, key: str, earlier_totals: Mapping[str, Totals]) -> int:
+        if self._lacks_capacity(key, earlier_totals) or self._is_slowed_by_branches(key, earlier_totals):
+            return RECOVERY_HOURS * HOUR_MS
+        return self.progress.compute_extra_ms(key)
 
     def _is_slowed_by_branches(self, key: str, earlier_totals: Mapping[str, Totals]) -> bool:
         """Return whether a config has played new games, while two or more of its branches have trained on its share."""
@@ -241,7 +242,8 @@ class Simulation:
                 self.world.record_event(f"alert {alert.kind}", alert.sentence)
         self._alert_kinds = {alert.kind for alert in alerts}
         self.progress.check_alerts(alerts)
-        self._pacing.check_idle_nodes(alerts)
+        self._idleness.check_alerts(alerts)
+        self._learning.check_alerts(alerts)
         self._spending.check_alerts(alerts)
         self.pilots.check_alerts(alerts)
         self._copies.check_alerts(alerts)

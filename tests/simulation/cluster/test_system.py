@@ -15,6 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.cloud import OFFER
+from tests.simulation.cluster.directed import sizes
 from tests.simulation.cluster.directed.copies import lose_trainer_during_upload
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.directed.transfers import rent_machine_with_last_copy
@@ -40,6 +41,7 @@ COVERAGE = {
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
+    *("collapse", "RecordTrend", "alert regression", "omitted positions", "window too large"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
@@ -70,6 +72,13 @@ def test_training_continues_across_an_upgrade(level):
 
 def test_training_continues_after_the_loss_of_a_trainer_that_uploads():
     assert run_scenario(lose_trainer_during_upload) == []
+
+
+@pytest.mark.parametrize(
+    "scenario", [sizes.break_stage_before_training, sizes.break_training, sizes.break_stage_after_training]
+)
+def test_a_failing_stage_stops_selfplay_and_rentals_until_it_is_repaired(scenario):
+    assert run_scenario(scenario) == []
 
 
 @pytest.mark.parametrize(("kind", "is_terminated"), [("games", True), ("model", False)])

@@ -22,6 +22,7 @@ from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY
 from statemachine.settings import Machine
 from statemachine.types import Format, Needs
 from tests.simulation.cluster.cloud import OFFERED_GIB
+from tests.simulation.cluster.programs import Programs
 from tests.simulation.cluster.scenario import CONFIGS, WINDOW_GAMES
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
@@ -35,10 +36,11 @@ MISTYPED_VRAM_BYTES = 400 * GIB
 
 
 class Users:
-    def __init__(self, world: World, storage: Storage) -> None:
+    def __init__(self, world: World, storage: Storage, programs: Programs) -> None:
         self._world = world
         self._rng = world.rng
         self._storage = storage
+        self._programs = programs
         #: Whether the commands that were planned for later are still sent.
         self.is_active = True
         #: Each action with the average number of minutes between two of its occurrences.
@@ -151,6 +153,8 @@ class Users:
         digests = [digest_of(f"import {serial} {number}") for number in range(file_count)]
         self._storage.store(self._world.machines["voter"], digests)
         games, key = self._rng.choice((50, 4 * WINDOW_GAMES)), self._rng.choice(CONFIGS)
+        if command is QueueGames and self._programs.get_trainer(key).runs_out_of_memory(games):
+            games = 50  # Training must read each queued file whole, which the built-in trainer always can.
         for digest in digests:
             self._send(command(digest, 1_000, key, "voter", games))
 

@@ -17,8 +17,8 @@ FIRST_ATTEMPT = f"{GROWING_CONFIG}.grow1"
 def stall_until_growth_starts(run: DirectedRun) -> None:
     run.start_cluster()
     # Every candidate with 4 channels clearly loses to the first champion, and every wider candidate clearly wins.
-    run.programs.elo_per_channel = 400
-    run.programs.elo_shortfalls = (4 * 400 + 200,)
+    run.programs.curve.elo_per_channel = 400
+    run.programs.curve.elo_shortfalls = (4 * 400 + 200,)
     config = build_growing_config()
     assert config.network is not None
     network = replace(config.network, max_channels=8, max_blocks=0)  # The network can grow only once.

@@ -29,7 +29,7 @@ def add_machines(run: DirectedRun) -> None:
 def collapse_training(run: DirectedRun) -> None:
     """The trainer has a state, so its later models descend from the collapsed model."""
     run.start_cluster(gpu_nodes=3)
-    run.programs.elo_gains = (-150,)
+    run.programs.curve.elo_gains = (-300,)
     # The window reaches back to the games of the weak model.
     _add_independent_config(run, games_between=600, window_games=20_000)
     # The gate stays closed until a weak model has played games.

@@ -29,7 +29,7 @@ def recover_superseded_state(run: DirectedRun) -> None:
     """A node returns after the restore with a state that retention deleted during its outage."""
     _back_up_paused_config(run)
     # The gate rejects the models, because the state of a former champion may be retained.
-    run.programs.elo_gains = (-150,)
+    run.programs.curve.elo_gains = (-150,)
     run.train_and_pause(generations=1)
     old_state = run.list_files(TRAINING_STATE)[-1]
     holder = run.add_holder("holder", old_state)

@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from typing import TypeVar
 
 from statemachine import queries
@@ -58,7 +59,7 @@ class DirectedRun(Simulation):
         """Start the voter, which stores the files, and the nodes `gpu-1`, `gpu-2` and so on."""
         self.send(RaiseFeatureLevel(level))
         self.world.cluster.configure_first_voter()
-        self.programs.elo_gains = (CLEAR_ELO_GAIN,)
+        self.programs.curve.elo_gains = (CLEAR_ELO_GAIN,)
         self.world.machines["voter"] = Machine("voter", build_facts("voter", slots=2), role="voter")
         self.administrator.upload_new_code()
         for command in build_tokens_and_templates():
@@ -109,6 +110,11 @@ class DirectedRun(Simulation):
 
     def wait_for_champion(self, key: str = SOLO_CONFIG) -> str:
         return self.wait_until(lambda: queries.champion_digest(self.state, key))
+
+    def wait_for_models(self, count: int) -> None:
+        """Run until training has extended the config's line this many times."""
+        for _ in range(count):
+            self.wait_until(partial(self.progress.has_model_since, SOLO_CONFIG, self.world.now_ms))
 
     # --- The config ---------------------------------------------------------------------------------
 

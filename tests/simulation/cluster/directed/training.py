@@ -26,7 +26,7 @@ def switch_off_holder_of_newest_state(run: DirectedRun) -> None:
     run.start_cluster()
     run.send(change_setting("retention", replace(RETENTION, dead_peer_ms=10 * MINUTE_MS)))
     # The gate rejects the models, because the state of a champion would be retained in any case.
-    run.programs.elo_gains = (-150,)
+    run.programs.curve.elo_gains = (-150,)
     run.add_config(promote="test")
     run.train_and_pause(generations=2)
     newest_state = run.list_files(TRAINING_STATE)[-1]
@@ -94,7 +94,7 @@ def train_while_storage_is_off(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=1)
     facts = replace(build_facts("nas"), labels=("storage",))
     storage = run.add_node(Machine("nas", facts))
-    run.programs.elo_gains = (-150,)
+    run.programs.curve.elo_gains = (-150,)
     run.add_config(promote="test")
     run.train_and_pause(generations=2)
     run.wait_until(lambda: run.list_files(TRAINING_STATE)[-1] in storage.disk)

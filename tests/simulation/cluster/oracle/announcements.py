@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.commands import Command
-from statemachine.commands.work import AddWork
+from statemachine.commands.work import AddWork, RetryWork
 from statemachine.errors import Done, Result
 from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.findings import Rule
@@ -75,8 +75,11 @@ class AnnouncementOracle:
         for key, stage in list(self._announced_stages.items()):
             steps = [(command, result) for command, result in results if self._find_config(command) == key]
             items = [(command, result) for command, result in steps if isinstance(command, AddWork)]
-            # The next step of a gate or of a growth attempt can also be a verdict or a promotion.
-            if items or controller in ("population", "training"):
+            # The next step of a gate or of a growth attempt can also be a verdict or a promotion, and that of
+            # training a retry of the stages after it.
+            if controller == "training" and steps and all(isinstance(command, RetryWork) for command, _ in steps):
+                is_fulfilled = all(isinstance(result, Done) for _, result in steps)
+            elif items or controller in ("population", "training"):
                 is_fulfilled = bool(items) and all(self._is_queued(item, result) for item, result in items)
             else:
                 is_fulfilled = any(isinstance(result, Done) for _, result in steps)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.machines import GANG_NETWORK
-from tests.simulation.cluster.programs import SHUFFLE
+from tests.simulation.cluster.programs import BREAKABLE_STAGES
 from tests.simulation.cluster.world import World
 
 
@@ -21,8 +22,15 @@ def _asks_for_operator(alert: Alarm, key: str) -> bool:
     if alert.kind == "no_program":
         return True  # Without the code, no config can run, so this alert need not name one.
     if alert.kind == "dead_letters":
-        return (alert.config, alert.work_type) == (key, SHUFFLE)  # No other program keeps failing.
-    return alert.kind in ("unserved_champion", "training_state_unavailable") and key in alert.sentence
+        return alert.config == key and alert.work_type in BREAKABLE_STAGES  # No other program keeps failing.
+    return alert.kind in ("unserved_champion", "training_state_unavailable") and is_about_config(alert, key)
+
+
+def is_about_config(alert: Alarm, key: str) -> bool:
+    """The name of a branch starts with the name of its parent, but its alerts say nothing about the parent."""
+    if alert.config:
+        return alert.config == key
+    return re.search(rf"{re.escape(key)}(?!\.?\w)", alert.sentence) is not None
 
 
 def is_healthy_gpu_node(world: World, name: str) -> bool:

@@ -18,7 +18,9 @@ from statemachine.work.availability import is_artifact_unavailable
 from statemachine.work.window import has_collapsed
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine
+from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.oracle.unread_games import UnreadGamesOracle
 from tests.simulation.cluster.world import World
 
 
@@ -38,9 +40,13 @@ class Promotion(NamedTuple):
 
 
 class FileOracle:
-    def __init__(self, world: World, training: TrainingOracle) -> None:
+    def __init__(
+        self, world: World, training: TrainingOracle, learning: LearningOracle, unread_games: UnreadGamesOracle
+    ) -> None:
         self._world = world
         self._training = training
+        self._learning = learning
+        self._unread_games = unread_games
         #: The game files that the cluster played, by digest, oldest first.
         self._played: dict[str, PlayedFile] = {}
         #: The queued imports that no completed item has read.
@@ -151,7 +157,7 @@ class FileOracle:
     def _list_needed_files(self) -> Iterator[tuple[str, str]]:
         """Yield each file that a user would miss, with its purpose."""
         state = self._world.state
-        for key in state.configs():
+        for key, config in state.configs().items():
             if newest := self._training.find_newest_state(key):
                 yield newest, f"the newest training state of {key}"
                 yield self._training.models_by_state.get(newest, ""), f"the model of the newest state of {key}"
@@ -161,6 +167,10 @@ class FileOracle:
             )
             yield state.index.champions.get(key, ""), f"the champion of {key}"
             yield from ((digest, f"in the training window of {key}") for digest in self._list_window(key))
+            yield from self._learning.iter_needed_models(key)
+            if config.training.is_automatic("window_games"):
+                unread_files = self._unread_games.iter_unread_files(key)
+                yield from ((file.digest, f"waiting for the trainer of {key}") for file in unread_files)
         yield from ((digest, "an import that training has not read") for digest in self._unread_imports)
         yield from ((model.digest, "a pinned model") for model in state.models.values() if model.kept)
         yield from ((project.selected, "the selected code version") for project in state.projects().values())

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from statemachine.models.training_line import MAX_LINES
-from tests.simulation.cluster.programs import Weights
+from tests.simulation.cluster.strengths import Weights
 
 
 @dataclass(eq=False)
@@ -51,6 +51,11 @@ class ChosenLines:
             ancestors = (ancestor for ancestor in self._iter_ancestry(model) if ancestor in (replaced, champion))
             if next(ancestors, "") == replaced:
                 self.lines[0].models.remove(model)
+
+    def abandon_collapsed_models(self, collapsed: str, suspects: set[str]) -> None:
+        line = self.lines[0]
+        descendants = {model for model in line.models if collapsed in self._iter_ancestry(model)}
+        line.models -= (descendants | suspects) - {line.first_model}
 
     def _iter_ancestry(self, model: str) -> Iterator[str]:
         while model:

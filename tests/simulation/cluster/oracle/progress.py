@@ -1,7 +1,8 @@
-"""Asserts that every config keeps producing models, unless it needs an operator or lacks a suitable machine."""
+"""Asserts that the line of every config keeps growing, unless it needs an operator or lacks a suitable machine."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from statemachine.commands import Command
@@ -9,15 +10,19 @@ from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
+from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.trainers import USUAL_MINUTES
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.world import World
 
 #: The longest time without a model, for a config that competes for a few GPUs. The `recovery` rule bounds its stops.
 MAX_SILENCE_MS = 3 * HOUR_MS
+#: An automatic generation has about two hours of self-play, and self-play continues while that generation trains.
+MAX_PLAYING_MS = 150 * MINUTE_MS
 CHECK_INTERVAL_MS = 5 * MINUTE_MS
 #: The time in which a running node must notice that its orphan has been registered.
 MAX_REGISTRATION_MS = 10 * MINUTE_MS
@@ -30,7 +35,20 @@ class ProgressOracle:
         self._explained_at_ms: dict[str, int] = {}
         #: When each orphan was first registered, by digest, node and incarnation of the node.
         self._registered_at_ms: dict[tuple[str, str, int], int] = {}
+        #: The time for which each config has played since its last model, as if it had its share of the GPUs.
+        self._played_ms: Counter[str] = Counter()
+        #: The true duration of each config's longest training job since its last model.
+        self._training_ms: Counter[str] = Counter()
         world.cluster.observers.append(self._check_registration)
+        training.head_observers.append(self._observe_head)
+
+    def observe_start(self, job: Job) -> None:
+        if job.work_type == "training" and is_stage_item(self._world.state.work[job.work]):
+            duration_ms = self._world.machines[job.peer].processes[job.job].total_ms
+            self._training_ms[job.config] = max(self._training_ms[job.config], duration_ms)
+
+    def _observe_head(self, key: str, _model: str) -> None:
+        del self._played_ms[key], self._training_ms[key]
 
     def expect_models(self, key: str) -> None:
         self._explained_at_ms[key] = self._world.now_ms
@@ -56,17 +74,39 @@ class ProgressOracle:
         for key in self._explained_at_ms:
             if key in self._world.state.paused_configs or needs_operator(alerts, key):
                 self._explained_at_ms[key] = now_ms
-            silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
+            self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
+            excused_at_ms = max(self._explained_at_ms[key], self._training.overtaken_at_ms.get(key, 0))
+            silent_since_ms = max(excused_at_ms, self._training.trained_at_ms.get(key, 0))
             if self._lacks_machine(key):
                 silent_since_ms = self._explained_at_ms[key] = min(silent_since_ms + CHECK_INTERVAL_MS, now_ms)
             silent_ms = now_ms - silent_since_ms
-            if silent_ms > MAX_SILENCE_MS and (silent_ms > 2 * MAX_SILENCE_MS or not self._has_long_generation(key)):
+            if silent_ms > MAX_SILENCE_MS and silent_ms > MAX_SILENCE_MS + self.compute_extra_ms(key):
                 self.report_no_model(key, f"and no excuse for {silent_ms // HOUR_MS} hours")
 
-    def _has_long_generation(self, key: str) -> bool:
-        """Return whether a config's automatic generation has grown, and the config has played games within an hour."""
+    def _measure_use_of_share(self, key: str) -> float:
+        """Return the part of an equal share of the GPUs that really plays a config's games."""
         state = self._world.state
-        if state.configs()[key].training.games_between <= state.stored_configs[key].training.games_between:
+        machines = [machine for machine in self._world.machines.values() if machine.is_reachable]
+        playing_speed = 0.0
+        for machine in machines:
+            jobs = filter(None, map(state.jobs.get, machine.processes))
+            gpus = {gpu for job in jobs if (job.config, job.work_type) == (key, "selfplay") for gpu in job.gpus}
+            playing_speed += machine.speed * len(gpus)
+        fleet_speed = sum(machine.speed * len(machine.facts.gpus) for machine in machines)
+        return min(playing_speed * len(self._explained_at_ms) / fleet_speed, 1) if playing_speed else 0
+
+    def compute_extra_ms(self, key: str) -> int:
+        """Return the time that a config truly needs beyond the usual limit."""
+        training_ms = max(self._training_ms[key] - USUAL_MINUTES * MINUTE_MS, 0)
+        return min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
+
+    def _lacks_share_for_generation(self, key: str) -> bool:
+        """Return whether a config with a grown generation or several branches plays, but has had too little time."""
+        state = self._world.state
+        has_grown = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
+        branches = state.index.branches.get(key, {}).values()
+        is_slowed_by_branches = sum(not branch.finished_at_ms for branch in branches) >= 2
+        if not (has_grown or is_slowed_by_branches) or self._played_ms[key] > MAX_PLAYING_MS:
             return False
         files = (state.artifacts[digest] for _, digest in state.index.artifacts.get(("games", key), ()))
         return any(state.now_ms - file.created_at_ms < HOUR_MS for file in files)
@@ -76,7 +116,10 @@ class ProgressOracle:
         self._explained_at_ms.clear()
 
     def list_configs_without_model(self, since_ms: int) -> list[str]:
-        return [key for key in self._explained_at_ms if self._training.trained_at_ms.get(key, 0) <= since_ms]
+        return [key for key in self._explained_at_ms if not self.has_model_since(key, since_ms)]
+
+    def has_model_since(self, key: str, since_ms: int) -> bool:
+        return self._training.trained_at_ms.get(key, 0) > since_ms
 
     def report_no_model(self, key: str, circumstances: str) -> None:
         items = (item for item in self._world.state.work.values() if item.spec.config == key)

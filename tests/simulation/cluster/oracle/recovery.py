@@ -8,9 +8,11 @@ from typing import NamedTuple
 from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
 from statemachine.commands.jobs import FailJob, ReportInputTransfer
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.origins import is_pipeline_item, is_stage_item
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.work.gang_members import list_gang_members
@@ -67,6 +69,11 @@ class RecoveryOracle:
                 self._delayed_until_ms[state.work[name].spec.config] = now_ms + RETRY_DELAY_MS
             case FailJob(job=name, error_class=error_class) if error_class not in ("lost", "stopped", "infrastructure"):
                 self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
+            case RegisterOrphan(config=key, artifact_kind=kind) if kind == TRAINING_STATE:
+                # The config has needed an operator until now, but the alert is gone when the wait is judged.
+                self._waiting_since_ms = {
+                    wait: at_ms for wait, at_ms in self._waiting_since_ms.items() if wait.config != key
+                }
             case ReportInputTransfer(jobs=names):
                 self._transferred_at_ms.update((job.config, now_ms) for job in filter(None, map(state.jobs.get, names)))
 

@@ -108,6 +108,8 @@ class StallOracle:
         jobs = [job for job in self._list_running_jobs() if job.config == alert.config]
         if any(reason.code in FAULT_CODES for reason in alert.reasons):
             jobs = [job for job in jobs if job.work_type != "evaluation"]
+        # A replacement runs for one more step after the job that it replaced has been reinstated.
+        jobs = [job for job in jobs if not job.replaced]
         jobs = [job for job in jobs if state.now_ms - job.started_at_ms >= STARTUP_MS]
         jobs = [job for job in jobs if not self._has_outlasted_recent_jobs(job)]
         for job in jobs:

@@ -11,7 +11,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
-from statemachine.commands.gauntlets import ConcludeGauntlet2
+from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2
 from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
@@ -26,11 +26,13 @@ from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.tallies import wins_draws_losses
 from statemachine.types import ReasonCode
 from statemachine.work import chains
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.lines import ChosenLines, Line
 from tests.simulation.cluster.programs import Programs, find_input, is_from_user
+from tests.simulation.cluster.strengths import LARGE_LOSS_ELO, compute_expected_score
 from tests.simulation.cluster.world import World
 
 
@@ -59,6 +61,8 @@ class TrainingOracle:
         #: The training items that were open when a model was recovered. That model may have become the head.
         self._overtaken_items: set[str] = set()
         self._evaluated_models: set[str] = set()
+        #: The models that have finished a test without a large loss in its games.
+        self._sound_models: set[str] = set()
         #: The start of each training job, by fencing token.
         self._starts: dict[int, Start] = {}
         #: The line that was current when the training of each model started.
@@ -69,8 +73,13 @@ class TrainingOracle:
         self.models_by_state: dict[str, str] = {}
         #: Called with the config and the model of each collapse.
         self.collapse_observers: list[Callable[[str, str], None]] = []
-        #: When the training of each config last produced a model.
+        #: Called with the config and the model whenever training extends the chosen line.
+        self.head_observers: list[Callable[[str, str], None]] = []
+        #: Called with each config whose line an operator, a promotion or a recovered file changes.
+        self.change_observers: list[Callable[[str], None]] = []
+        #: When each config last got a model that continues its line, and one that such a change had made obsolete.
         self.trained_at_ms: dict[str, int] = {}
+        self.overtaken_at_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
 
     def exists(self, digest: str) -> bool:
@@ -111,7 +120,7 @@ class TrainingOracle:
             case CompleteJob(job=name):
                 self._observe_result(state.jobs[name])
             case RefuseModel(config=key, model=digest) if digest not in self._evaluated_models:
-                if self._is_in_current_line(key, digest):
+                if self.is_in_current_line(key, digest):
                     self._report(f"{digest[:12]} continues the line of {key}, but was refused: {command.reason}")
             case RefuseModel(config=key, model=digest):
                 self._observe_collapse(key, digest)
@@ -119,6 +128,10 @@ class TrainingOracle:
                 test = state.gauntlets[name]
                 if get_test_origin(test).purpose is Purpose.GATING:
                     self._observe_collapse(test.spec.config, test.spec.candidate)
+            case ConcludeGauntlet(gauntlet=name):
+                wins, _, losses = wins_draws_losses(state.gauntlets[name].tally)
+                if wins > (wins + losses) * compute_expected_score(-LARGE_LOSS_ELO):
+                    self._sound_models.add(state.gauntlets[name].spec.candidate)
             case PromoteModel() | RollbackModel():
                 self._observe_champion(command)
             case _:
@@ -128,7 +141,12 @@ class TrainingOracle:
 
     def _change_lines(self, config: str) -> ChosenLines:
         self._changed_at_index[config] = self._world.cluster.machine.index
+        self._announce_change(config)
         return self._lines[config]
+
+    def _announce_change(self, config: str) -> None:
+        for observe in self.change_observers:
+            observe(config)
 
     def _restart_lines(self, config: str, model: str) -> None:
         self._undecided.discard(config)
@@ -141,26 +159,28 @@ class TrainingOracle:
         line = self._lines[config].current
         return self._world.state.keeps_training_state(config) and line is not None and any(line.states)
 
-    def _is_in_current_line(self, config: str, model: str) -> bool:
+    def is_in_current_line(self, config: str, model: str) -> bool:
         line = self._lines[config].current
         return line is not None and model in line.models
 
     def _observe_collapse(self, key: str, model: str) -> None:
-        """Take a trainer without state back to the champion, if a model that is newer than the champion is bad."""
+        """Take a trainer without state back to a tested model. The `learning` rule judges the verdict and the model."""
         state = self._world.state
         config, champion = state.config(key), state.models.get(state.index.champions.get(key, ""))
         if config is None or champion is None or not config.training.is_independent:
             return
-        if not self._is_in_current_line(key, model) or state.models[model].seq <= champion.seq:
+        if not self.is_in_current_line(key, model) or state.models[model].seq <= champion.seq:
             return
         for observe in self.collapse_observers:
             observe(key, model)
         line = self._lines[key].current
         if not self._trains_with_state(key):
-            newer_models = {
-                other for other in line.models & state.models.keys() if state.models[other].seq > champion.seq
-            }
-            self._change_lines(key).current.models -= newer_models - {line.first_model}
+            models = [state.models[digest] for digest in line.models & state.models.keys()]
+            tested_seqs = [other.seq for other in models if other.digest in self._sound_models - {model}]
+            last_sound_seq = max([champion.seq, *tested_seqs])
+            suspects = {other.digest for other in models if other.seq > last_sound_seq}
+            self._lines[key].abandon_collapsed_models(model, suspects)
+            self._changed_at_index[key] = self._world.cluster.machine.index
 
     def _observe_champion(self, command: PromoteModel | RollbackModel) -> None:
         key, model, replaced = command.config, command.model, command.previous
@@ -280,6 +300,7 @@ class TrainingOracle:
     def _observe_recovered_model(self, digest: str) -> None:
         """Accept a model that the cluster has recovered, even if it descends from a decision that the restore undid."""
         key = self._world.state.models[digest].config
+        self._announce_change(key)
         stored_line = next(iter(get_training_lines(self._world.state, key)), ())
         lines = self._lines[key]
         if (
@@ -305,7 +326,7 @@ class TrainingOracle:
 
     def _check_model_of_new_item(self, item: Work) -> None:
         key, model = item.spec.config, find_input(item, "init")
-        if key not in self._undecided and not find_input(item, "state") and not self._is_in_current_line(key, model):
+        if key not in self._undecided and not find_input(item, "state") and not self.is_in_current_line(key, model):
             self._report(f"{item.work} starts from {model[:12]}, which is not in the chosen line of {key}")
 
     def observe_start(self, job: Job) -> None:
@@ -330,10 +351,9 @@ class TrainingOracle:
         key = job.config
         models = [output.digest for output in job.outputs if output.digest in state.models]
         states = [output.digest for output in job.outputs if output.kind == TRAINING_STATE]
-        if models:
-            self.trained_at_ms[key] = self._world.now_ms
         if key in self._undecided:
             self._adopt_stored_lines(key)
+            self._record_progress(key, models)
             return
         start = self._starts.get(state.jobs[training.job].fence, Start(None, ""))
         self._lines_at_start |= dict.fromkeys(models, start.line)
@@ -350,6 +370,12 @@ class TrainingOracle:
             self._unplaced_states.update(states if start.skipped_state else ())
             for model in models:
                 self._observe_recovered_model(model)
+        self._record_progress(key, models)
+
+    def _record_progress(self, key: str, models: list[str]) -> None:
+        for model in models:
+            times_ms = self.trained_at_ms if self.is_in_current_line(key, model) else self.overtaken_at_ms
+            times_ms[key] = self._world.now_ms
 
     def _continues_line(self, training: Work, start: Start) -> bool:
         key = training.spec.config
@@ -358,7 +384,7 @@ class TrainingOracle:
         if find_input(training, "state"):
             return True
         is_overtaken = training.work in self._overtaken_items
-        return not is_overtaken and self._is_in_current_line(key, find_input(training, "init"))
+        return not is_overtaken and self.is_in_current_line(key, find_input(training, "init"))
 
     def _extend_line(self, key: str, models: list[str], states: list[str]) -> None:
         line = self._lines[key].current
@@ -366,5 +392,7 @@ class TrainingOracle:
         line.models.update(models)
         for model in models:
             self.models_by_state[self._programs.weights[model].state] = model
+            for observe in self.head_observers:
+                observe(key, model)
             if self._world.state.models[model].status is ModelStatus.REJECTED:
                 self._report(f"{model[:12]} continues the line of {key}, but was rejected untested")

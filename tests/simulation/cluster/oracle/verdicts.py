@@ -27,7 +27,8 @@ from statemachine.tallies import NodeResults, sum_node_results, swap_player_side
 from statemachine.types import HoldKind
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import BAD_NODE, Machine
-from tests.simulation.cluster.programs import START_ERROR, Programs, compute_expected_score
+from tests.simulation.cluster.programs import START_ERROR, Programs
+from tests.simulation.cluster.strengths import compute_expected_score
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 from tests.support.extensions import collect_all_alerts

@@ -6,9 +6,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from tests.simulation.cluster.reverts import configs, files, machines, matches, recovery, training
+from tests.simulation.cluster.reverts import configs, files, long_runs, machines, matches, recovery, training
 
-REVERTS = configs.REVERTS | files.REVERTS | machines.REVERTS | matches.REVERTS | recovery.REVERTS | training.REVERTS
+REVERTS = (
+    configs.REVERTS
+    | files.REVERTS
+    | long_runs.REVERTS
+    | machines.REVERTS
+    | matches.REVERTS
+    | recovery.REVERTS
+    | training.REVERTS
+)
 
 
 @contextmanager

@@ -1,0 +1,108 @@
+"""Scenarios in which automatic sizes meet the limits of a trainer, a failing stage or a mixed fleet."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.training.sizing import GENERATION_START_SHARE
+from statemachine.settings import Autoscaling
+from tests.simulation.cluster.cloud import OFFER
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.machines import Machine, build_facts
+from tests.simulation.cluster.programs import DURATION_MINUTES, PACK, SHUFFLE, USUAL_SIZES
+from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config
+from tests.simulation.cluster.trainers import Trainer, Workload
+from tests.support.state_machine import change_setting
+
+MEMORY_GAMES = 500
+#: The true start-up of a training job and of a baseline check, rounded up, including one step to prepare each job.
+GENERATION_START_MINUTES = 1.8
+
+
+def _add_config(run: DirectedRun, *, has_stages: bool = False, **training_settings: object) -> None:
+    config = build_game_config(nodes=1, promote="always", has_stages=has_stages)
+    training = replace(config.training, pacing="independent", **training_settings)
+    run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, training=training)))
+    run.progress.expect_models(SOLO_CONFIG)
+
+
+def _add_nodes(run: DirectedRun, gpu_model: str, count: int) -> None:
+    for number in range(count):
+        name = f"{gpu_model.lower()}-{number}"
+        run.add_node(Machine(name, build_facts(name, gpus=1, gpu_model=gpu_model)))
+
+
+def _break_stage(run: DirectedRun, stage: str) -> None:
+    run.start_cluster(gpu_nodes=3)
+    _add_config(run, has_stages=True)
+    run.wait_for_models(2)
+    run.agents.broken_stages.add((SOLO_CONFIG, stage))
+    run.run_for(minutes=240)
+    autoscaling = Autoscaling(
+        enabled=True,
+        provider=("provider",),
+        min_nodes=1,
+        day_budget_cents=30 * OFFER.cents,
+        budget_cents=3 * OFFER.cents,
+        fill_budget=True,
+    )
+    run.send(change_setting("autoscaling", autoscaling))
+    run.run_for(minutes=30)
+    assert not run.provider.invoices, "a machine was rented for games that cannot be read"
+    run.agents.broken_stages.clear()
+    run.require_new_models()
+
+
+def break_stage_before_training(run: DirectedRun) -> None:
+    _break_stage(run, SHUFFLE)
+
+
+def break_training(run: DirectedRun) -> None:
+    _break_stage(run, "training")
+
+
+def break_stage_after_training(run: DirectedRun) -> None:
+    _break_stage(run, PACK)
+
+
+def outgrow_trainer_that_fails(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.EPOCH, MEMORY_GAMES)
+    _add_config(run, window_games=200, window_growth_percent=100)
+    run.wait_until(lambda: run.world.event_counts["window too large"])
+    run.wait_for_models(3)
+
+
+def outgrow_trainer_that_omits_positions(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED, MEMORY_GAMES)
+    _add_config(run, window_games=200, window_growth_percent=100, steps_per_thousand_games=1_000)
+    run.wait_for_models(14)
+    stored_games = sum(run.state.artifacts[digest].counts["games"] for digest in run.list_files("games"))
+    # Retention follows the largest recent window, which training got before the memory was known.
+    if stored_games > 2 * run.state.retention.window_multiple * MEMORY_GAMES:
+        run.world.findings.report(Rule.SIZES, f"{stored_games} games are stored for a window of {MEMORY_GAMES}")
+
+
+def add_fast_machine_to_slow_fleet(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=0)
+    _add_nodes(run, "T4", count=12)
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
+    _add_config(run, steps_per_thousand_games=100)
+    run.wait_for_models(3)
+    _add_nodes(run, "A100", count=1)
+    run.run_for(minutes=90)
+    run.world.machines["a100-0"].power_off()
+    run.run_for(minutes=90)
+
+
+def train_with_fixed_steps(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=3)
+    _add_config(run)
+    run.run_for(minutes=330)
+    games = run.state.configs()[SOLO_CONFIG].training.games_between
+    games_per_minute = USUAL_SIZES["selfplay"] / DURATION_MINUTES["selfplay"]
+    max_games = games_per_minute * GENERATION_START_MINUTES / GENERATION_START_SHARE
+    if games > max_games:
+        run.world.findings.report(Rule.SIZES, f"a generation has {games} games, but {max_games:.0f} hide its start-up")

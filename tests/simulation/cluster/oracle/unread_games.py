@@ -1,0 +1,103 @@
+"""Asserts that self-play stays close to completed training. No alert is an excuse."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from statemachine.commands import Command
+from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.deletions import DeleteResource
+from statemachine.commands.jobs import CompleteJob, FailJob
+from statemachine.commands.work import AddWork
+from statemachine.work import chains
+from statemachine.work.availability import lacks_reliable_copy
+from statemachine.work.window import has_collapsed
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.programs import PACK, is_from_user
+from tests.simulation.cluster.world import World
+
+#: The most unread games, in multiples of `ahead_games`: a generation in training, and the lead over that generation.
+MAX_LEADS = 2
+#: The documented number of failures after training at which self-play stops.
+MAX_FAILED_EXPORTS = 2
+
+
+class UnreadFile(NamedTuple):
+    digest: str
+    games: int
+    model: str
+    seq: int
+
+
+class UnreadGamesOracle:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: The games of each config that are newer than the training item of its newest model.
+        self._files: dict[str, list[UnreadFile]] = defaultdict(list)
+        #: The part of those games on which a job has trained, and the failures of the stage after such jobs.
+        self._games_awaiting_export: dict[str, int] = {}
+        self._failed_exports: Counter[str] = Counter()
+        world.cluster.observers.append(self._observe_command)
+
+    def observe_restore(self) -> None:
+        self._files.clear()
+        self._games_awaiting_export.clear()
+        self._failed_exports.clear()
+
+    def iter_unread_files(self, key: str) -> Iterator[UnreadFile]:
+        return (file for file in self._files[key] if not has_collapsed(self._world.state, file.model))
+
+    def _observe_command(self, command: Command) -> None:
+        state = self._world.state
+        match command:
+            case CompleteJob(job=name):
+                self._observe_result(name)
+            case FailJob(job=name) if state.jobs[name].work_type == PACK:
+                item = state.work[state.jobs[name].work]
+                if item.status == "failed" and not is_from_user(item):
+                    self._failed_exports[item.spec.config] += 1
+            case AddWork(work=name, work_type="selfplay", config=key) if not is_from_user(state.work[name]):
+                self._check_new_item(name, key)
+            case RemoveArtifacts(digests=digests):
+                for files in self._files.values():
+                    files[:] = [file for file in files if file.digest not in digests]
+            case DeleteResource(resource=resource):
+                self._files.pop(resource.removeprefix("config/"), None)
+
+    def _observe_result(self, name: str) -> None:
+        state = self._world.state
+        job = state.jobs[name]
+        item, key = state.work[job.work], job.config
+        if is_from_user(item) and job.work_type == "training":
+            self._files.pop(key, None)  # The cluster cannot know which games a user's own training has read.
+        if is_from_user(item) or key in state.branches:
+            return
+        for output in job.outputs:
+            if output.kind == "games" and (file := state.artifacts.get(output.digest)):
+                self._files[key].append(UnreadFile(file.digest, output.counts["games"], item.spec.model, file.seq))
+            elif output.digest in state.models:
+                training = chains.find_originating_training_item(state, item)
+                self._files[key] = [file for file in self._files[key] if file.seq > training.seq]
+                self._games_awaiting_export.pop(key, None)
+                del self._failed_exports[key]
+            elif job.work_type == "training" and self._failed_exports[key] < MAX_FAILED_EXPORTS:
+                games = sum(file.games for file in self._files[key] if file.seq < item.seq)
+                self._games_awaiting_export[key] = games
+
+    def _check_new_item(self, name: str, key: str) -> None:
+        state = self._world.state
+        config = state.config(key)
+        if config is None or not config.selfplay.ahead_games:
+            return
+        limit = MAX_LEADS * config.selfplay.ahead_games + self._games_awaiting_export.get(key, 0)
+        games = sum(file.games for file in self.iter_unread_files(key) if not self._must_be_replaced(file))
+        if games > limit:
+            description = f"{name} was queued, although no model has learned from {games} games (limit: {limit})"
+            self._world.findings.report(Rule.PACING, description)
+
+    def _must_be_replaced(self, file: UnreadFile) -> bool:
+        """Return whether a fault has made games unreadable. Games that retention has deleted still count."""
+        state = self._world.state
+        return file.digest in state.artifacts and lacks_reliable_copy(state, file.digest)
