@@ -295,7 +295,8 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     is_new_line = own_line is None and (follows_champion or _counts_as_import(state, model, cause))
     if is_new_line or cause is PeriodCause.BRANCH_PROMOTION:
         first_step = LineStep(champion, get_training_state_digest(state, model), txn.next_seq())
-        _change_line(txn, key, ((first_step,), *lines))
+        # Without a gate, only the trend can show that the new line is weaker.
+        _change_line(txn, key, ((first_step,), *lines), keeps_trend=cause is PeriodCause.UNGATED)
         return
     if own_line is None:
         _assign_champion_to_current_line(txn, key, champion)
@@ -308,10 +309,11 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     if is_chosen and not keeps_descendants:
         _drop_descendants(txn, key, replaced, champion)
     if cause is PeriodCause.ROLLBACK and not is_by_regression_check:
-        if trends.get_trend_with_verdict(state, key, TrendVerdict.DECLINING):
+        trend = trends.get_trend(state, key)
+        if trend is not None and trend.finding.verdict is TrendVerdict.DECLINING:
             # The models between the two champions are part of the decline.
             return_to_model(txn, key, champion)
-        trends.discard_trend(txn, key)
+        trends.follow_rollback(txn, key, trend, champion)
         _reject_dropped_candidates(txn, key, next(iter(lines), ()))
 
 
@@ -387,12 +389,12 @@ def _reject_candidates_outside_line(txn: Txn, key: str, previous_line: Line, lin
             reject_candidate(txn, step.model, OFF_LINE)
 
 
-def _change_line(txn: Txn, key: str, lines: Sequence[Line]) -> None:
+def _change_line(txn: Txn, key: str, lines: Sequence[Line], *, keeps_trend: bool = False) -> None:
     """Make the first of `lines` the current line, and reject the candidates of the line that the config leaves."""
     previous_lines = _get_stored_lines(txn.state, key)
     _reject_candidates_outside_line(txn, key, next(iter(previous_lines), ()), lines[0])
     _store_lines(txn, key, lines, changed_seq=txn.next_seq() if previous_lines else 0)
-    if previous_lines:
+    if previous_lines and not keeps_trend:
         trends.discard_trend(txn, key)
 
 

@@ -44,6 +44,20 @@ def discard_trend(txn: Txn, key: str) -> None:
         _store_trend(txn, key, UNSET)
 
 
+def follow_rollback(txn: Txn, key: str, previous: Trend | None, champion: str) -> None:
+    """Restart the trend from a restored champion, unless the trend has an older model that is stronger.
+
+    The restart is immediate, because the next model of a trainer with state soon replaces the restored champion.
+    """
+    if previous is None:
+        return
+    if txn.models.require(previous.best).seq < txn.models.require(champion).seq:
+        _store_trend(txn, key, previous)
+        return
+    generation = txn.totals.require(key).generations
+    _store_trend(txn, key, Trend(champion, generation, generation, champion, previous.conditions))
+
+
 def rewind_trend(txn: Txn, key: str, digest: str) -> None:
     """Drop the measurements of the models after the model to which training has returned."""
     trend, model = txn.training_lines.require(key).trend, txn.models.require(digest)

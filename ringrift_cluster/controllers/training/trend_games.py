@@ -49,9 +49,12 @@ def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
     if not config.gate.watch_games or generated_ids.build_unique_name(generated_ids.WATCH, key) in state.index.unique:
         return []
     trend, trend_seq = row.trend or None, row.trend_seq or 0
-    if trend is None or trend.conditions != _identify_conditions(config) or not is_available(state, trend.reference):
+    if trend is None or trend.conditions != _identify_conditions(config):
         new_trend = _start_trend(state, key, config, trend)
         return [RecordTrend(key, new_trend, trend_seq)] if new_trend is not None else []
+
+    if not is_available(state, trend.reference):
+        return _make_champion_the_reference(state, key, trend, trend_seq)
 
     models = [model for model in list_models_after(state, key, trend.reference) if model.generation > trend.generation]
     player = next((model for model in models if _may_play(state, key, config, model)), None)
@@ -64,10 +67,18 @@ def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
     champion = queries.champion_digest(state, key)
     failed_count = sum(_has_failed_to_play(state, key, model.digest, trend.reference) for model in models)
     if failed_count >= MAX_FAILED_MODELS and champion != trend.reference:
-        return [RecordTrend(key, replace_reference(trend, champion, state.totals[key].generations), trend_seq)]
+        return _make_champion_the_reference(state, key, trend, trend_seq)
     if not may_start_trend_games(state, key, config):
         return []
     return queue_watch_games(state, key, config, player.digest, trend.reference)
+
+
+def _make_champion_the_reference(state: State, key: str, trend: Trend, trend_seq: int) -> list[Command]:
+    """Keep the best model and the verdict, because an unreachable file may return."""
+    champion = queries.champion_digest(state, key)
+    if not is_available(state, champion):
+        return []
+    return [RecordTrend(key, replace_reference(trend, champion, state.totals[key].generations), trend_seq)]
 
 
 def queue_watch_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> list[Command]:

@@ -104,6 +104,8 @@ def _advise_on_decline(state: State, key: str, trend: Trend) -> str:
     advice += f". Its best model, g{best.generation}, is retained"
     if best.status is ModelStatus.FORMER and state.configs()[key].gate.promote == "always":
         advice += f"; to restore it, run `ringrift-node models rollback {key} g{best.generation} --reason regression`"
+        if state.keeps_training_state(key):
+            advice += ". Training continues from its newest state until you remove the newer training states"
     return advice
 
 

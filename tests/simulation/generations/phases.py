@@ -35,7 +35,6 @@ JOINING_MACHINES = ((SLOW, SLOW), (OTHER_FAST,))
 PERIOD_GENERATIONS = 50
 #: The largest part of the generations in which machines join and leave.
 CHANGING_FLEET_SHARE = 0.3
-DECLINE_ALERTS = ("regression", "not_learning")
 
 
 class Figure(NamedTuple):
@@ -138,7 +137,7 @@ def _gain_slowly(run: GenerationsSimulation, generations: int, second_hour: Peri
     run.run_generations(PERIOD_GENERATIONS // 2)
     yield from _compare_with_young_run(run, "on day 90", second_hour, halfway_games)
     yield Figure("training that the head keeps, %", 100 * run.head.training_jobs / run.generations, minimum=98)
-    for kind in DECLINE_ALERTS:
+    for kind in ("regression", "not_learning"):
         yield Figure(f"generations with the alert {kind}", run.alert_counts[kind], maximum=0)
     yield Figure("generations with the alert collapse", run.alert_counts["collapse"])
     yield Figure("growth attempts in the first half", early_attempts)
@@ -190,7 +189,9 @@ def _decline_slowly(run: GenerationsSimulation) -> Iterator[Figure]:
     run.draw_elo_gain = lambda _: -2
     run.alert_counts.clear()
     first_generation = run.generations
-    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: any(run.alert_counts[kind] for kind in DECLINE_ALERTS))
+    # Against a lucky champion, the gate can report and reverse the decline before the trend has a verdict.
+    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: run.alert_counts.keys() & {"regression", "collapse"})
+    yield Figure("slow decline: reported as a collapse", run.alert_counts["collapse"])
     yield Figure("slow decline: Elo lost until the alert", 2 * (run.generations - first_generation), maximum=99)
     run.run_generations(2 * PERIOD_GENERATIONS)
     best_elo = max(truth.learned_elo for digest, truth in run.truths.items() if digest in run.state.artifacts)

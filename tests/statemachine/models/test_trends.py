@@ -121,13 +121,34 @@ def test_a_waiting_candidate_does_not_undo_a_rollback(keeps_state: bool, promote
     assert cluster.state.models[digest_of("g3")].status == status
 
 
-@pytest.mark.parametrize("cause", ["voided games", "other settings", "a lost reference"])
+@pytest.mark.parametrize("event", ["a short rollback", "a lost reference"])
+def test_a_decline_and_its_best_model_outlast_other_events(event: str) -> None:
+    cluster = build_declining_cluster()
+    if event == "a short rollback":
+        cluster.roll_back("g3")
+    else:
+        cluster.apply_steps(ForgetArtifact(digest_of("g0"), "x"))
+    cluster.run_controller()
+    assert cluster.trend.reference in cluster.state.artifacts
+    assert "regression" in cluster.alerts
+    assert digest_of("g1") not in dict(find_expired_artifacts(cluster.state))
+
+
+def test_the_next_model_of_a_declined_state_is_compared_with_the_restored_model() -> None:
+    cluster = build_declining_cluster(keeps_state=True)
+    cluster.roll_back("g1")
+    cluster.measure(g5=8)
+    assert "regression" in cluster.alerts
+    assert cluster.trend.best == digest_of("g1")
+
+
+@pytest.mark.parametrize("cause", ["voided games", "other settings"])
 def test_a_trend_restarts_from_its_best_model_and_finds_the_decline_again(cause: str) -> None:
     cluster = build_declining_cluster()
     if cause == "other settings":
         cluster.change_gate(stage=replace(cluster.state.config(CONFIG).gate.stage, params={"simulations": "8"}))
     else:
-        cluster.apply_steps(VoidMatch("g3", "x") if cause == "voided games" else ForgetArtifact(digest_of("g0"), "x"))
+        cluster.apply_steps(VoidMatch("g3", "x"))
     cluster.run_controller()
     assert (cluster.trend.reference, cluster.trend.points) == (digest_of("g1"), ())
     cluster.measure(g5=8)
