@@ -17,6 +17,8 @@ class SizeLimit(Struct, frozen=True, gc=False):
     raise_at_ms: int
     #: Whether a job has succeeded since the failure.
     has_worked: bool = False
+    #: Whether the limit excludes older games, which may be the cause of the failure.
+    excludes_old_games: bool = False
 
 
 class SizeHistory(Struct, frozen=True, gc=False):
@@ -58,3 +60,5 @@ class ProgramLimits(Struct, frozen=True, gc=False):
     failed_work: str = ""
     #: The new games of the completed training jobs whose later stages have not produced a model.
     games_without_model: int = 0
+    #: The total of games up to which self-play continues despite the failures, for an attempt with fresh games, or 0.
+    fresh_games_until: int = 0

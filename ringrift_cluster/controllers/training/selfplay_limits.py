@@ -15,6 +15,7 @@ from ringrift_cluster.controllers.obstacles import (
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure, is_export_failing
 from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
 from statemachine import generated_ids, queries
+from statemachine.accounting.program_limits import get_program_limits
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
@@ -50,6 +51,9 @@ def compute_selfplay_job_limit(
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         waiting_games = 0
     elif failure := find_training_failure(state, key, config):
+        fresh_games = get_program_limits(state, key).fresh_games_until - state.totals[key].games
+        if fresh_games > 0:
+            return math.ceil(fresh_games / games_per_job)
         # The next attempt needs one generation, and further games might never be read.
         waiting_games = (totals_with_shared_games(state, key) or Totals(key)).untrained_game_count
         if config.training.is_automatic("ahead_games"):

@@ -166,3 +166,25 @@ def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> N
         fleet.train_models(10)
         _, digest = next(reversed(fleet.state.index.models[KEY]))
         assert capacity <= fleet.state.derivations[digest].window.games < 1.6 * capacity
+
+
+def test_training_gets_past_a_games_file_that_crashes_the_trainer() -> None:
+    config = build_learner_config()
+    fleet = FailingFleet(replace(config, training=replace(config.training, window_games=8_000)))
+    state = fleet.state
+    fleet.run(HOUR_S / 2)
+    _, bad_digest, *_ = max(state.index.games[KEY])
+    fleet.fails = lambda job: job.work_type == "training" and bad_digest in state.work[job.work].reads
+    fleet.train_models(5)
+    assert any(item.status == "failed" for item in state.work.values())
+
+
+def test_training_gets_past_states_that_cannot_be_exported() -> None:
+    fleet = FailingFleet(build_chained_config(), keeps_state=True)
+    state = fleet.state
+    fleet.run(HOUR_S / 2)
+    fleet.train_models(1)
+    last_bad_job = state.totals[KEY].training_jobs + 3
+    fleet.fails = lambda job: job.work_type == "convert" and state.totals[KEY].training_jobs <= last_bad_job
+    fleet.train_models(4)
+    assert state.totals[KEY].training_jobs > last_bad_job

@@ -139,6 +139,17 @@ def test_a_size_is_limited_only_if_the_program_is_at_fault(other_nodes, failures
     assert cluster.get_limit() == limit
 
 
+@pytest.mark.parametrize(("games", "trial_limit"), [(1_000, 100), (100, None)])
+def test_one_attempt_reads_only_fresh_games_after_repeated_failures(games: int, trial_limit: int | None) -> None:
+    cluster = SizedCluster()
+    cluster.succeed(games)
+    limits = []
+    for _ in range(6):
+        cluster.fail(cluster.get_limit() or games)
+        limits.append(cluster.get_limit())
+    assert limits == [None, None, None, trial_limit, None, None]
+
+
 def test_a_limited_window_also_limits_generations_jobs_and_new_branches() -> None:
     cluster = build_limited_cluster()
     cluster.start_branch()
@@ -147,7 +158,7 @@ def test_a_limited_window_also_limits_generations_jobs_and_new_branches() -> Non
     assert get_program_limits(cluster.state, BRANCH).failed_generations == 0
 
 
-@pytest.mark.parametrize(("error_class", "limits"), [("oom", [500, 250, 200, 200]), ("user", [None] * 4)])
+@pytest.mark.parametrize(("error_class", "limits"), [("oom", [500, 250, 200, 200]), ("user", [None] * 3)])
 def test_a_size_that_has_worked_is_halved_only_for_lack_of_resources(error_class, limits) -> None:
     cluster = SizedCluster()
     cluster.succeed(1_000)
