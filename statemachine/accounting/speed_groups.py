@@ -60,13 +60,13 @@ def _choose_group(row: PipelineTimings, device: str, node: str, sample: JobSampl
 
 
 def forget_departed_nodes(state: State, row: PipelineTimings) -> PipelineTimings:
-    """Remove the dead and the removed nodes from their groups."""
+    """Remove the dead and the removed nodes from their groups, unless no other node has been measured yet."""
     groups: dict[str, dict[str, str]] = {}
     for device, group_by_node in (row.speed_groups or {}).items():
         for name, group in group_by_node.items():
             if name in state.peers and state.peers[name].status is not PeerStatus.DEAD:
                 groups.setdefault(device, {})[name] = group
-    return _replace_groups(row, groups) if row.speed_groups else row
+    return _replace_groups(row, groups) if groups else row
 
 
 def _replace_groups(row: PipelineTimings, groups: dict[str, dict[str, str]]) -> PipelineTimings:

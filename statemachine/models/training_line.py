@@ -289,6 +289,7 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
         return
     state, model = txn.state, txn.models.require(champion)
     lines = _get_stored_lines(state, key)
+    trend = trends.get_trend(state, key)  # A change of line discards the trend, which a rollback may still need.
     own_line = _find_line_of_champion(state, key, champion)
     follows_champion = not lines or not state.keeps_training_state(key)
     is_chosen = cause not in (PeriodCause.GATING, PeriodCause.UNGATED)
@@ -309,7 +310,6 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     if is_chosen and not keeps_descendants:
         _drop_descendants(txn, key, replaced, champion)
     if cause is PeriodCause.ROLLBACK and not is_by_regression_check:
-        trend = trends.get_trend(state, key)
         if trend is not None and trend.finding.verdict is TrendVerdict.DECLINING:
             # The models between the two champions are part of the decline.
             return_to_model(txn, key, champion)

@@ -52,9 +52,15 @@ def add_measurement(trend: Trend, digest: str, generation: int, sample: ScoreSam
     return replace(trend, best=digest, best_elo=elo) if elo > trend.best_elo else trend
 
 
-def replace_reference(trend: Trend, digest: str, generation: int) -> Trend:
-    """Continue a trend against a current model that could not be compared with the previous reference."""
-    loss_elo = -trend.finding.change_elo if trend.finding.verdict is TrendVerdict.DECLINING else 0
+def replace_reference(trend: Trend, digest: str, generation: int, *, is_gated: bool) -> Trend:
+    """Continue a trend against a champion that could not be compared with the previous reference."""
+    if is_gated:
+        loss_elo = 0  # The gate has kept the champion at the peak.
+    elif trend.finding.verdict is TrendVerdict.DECLINING:
+        loss_elo = -trend.finding.change_elo
+    else:
+        points = _list_points_of_reference(trend)
+        loss_elo = max(trend.best_elo - (estimate_current_level(points).elo if points else 0), 0)
     trend = replace(trend, reference=digest, reference_generation=generation, generation=generation)
     return replace(trend, best_elo=loss_elo, finding=replace(trend.finding, peak_elo=loss_elo))
 

@@ -78,7 +78,9 @@ def _make_champion_the_reference(state: State, key: str, trend: Trend, trend_seq
     champion = queries.champion_digest(state, key)
     if not is_available(state, champion):
         return []
-    return [RecordTrend(key, replace_reference(trend, champion, state.totals[key].generations), trend_seq)]
+    is_gated = state.configs()[key].gate.promote == "test"
+    new_trend = replace_reference(trend, champion, state.totals[key].generations, is_gated=is_gated)
+    return [RecordTrend(key, new_trend, trend_seq)]
 
 
 def queue_watch_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> list[Command]:

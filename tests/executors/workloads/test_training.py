@@ -19,6 +19,7 @@ from executors.workloads.nn import net
 from executors.workloads.nn.dataset import JUDGED, Window, validates
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.nn.optimizer import Optimizer, levelled
+from statemachine.jobs.timings import LOAD_METRIC
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 
@@ -325,3 +326,14 @@ def test_a_failed_optional_step_does_not_cost_the_model(
     assert "a library has failed" in capsys.readouterr().err
     metrics = json.loads((tmp_path / "result.json").read_text())["metrics"]
     assert {"validation_policy_loss", "policy_entropy"} - metrics.keys() == {lost_metric} - {""}
+
+
+@pytest.mark.parametrize(("threshold_s", "is_reported"), [(0, True), (math.inf, False)])
+def test_only_a_long_load_time_is_reported(
+    tmp_path: Path, shard: Path, monkeypatch: pytest.MonkeyPatch, threshold_s: float, is_reported: bool
+) -> None:
+    monkeypatch.setattr(training, "MIN_REPORTED_LOAD_S", threshold_s)
+    arguments = [*SMALL, "--data", str(shard), "--steps", "1", "--job-dir", str(tmp_path)]
+    assert training.main(arguments, StopSignal()) == EXIT_OK
+    metrics = programs.result(tmp_path)["metrics"]
+    assert metrics.get(LOAD_METRIC, "").isdecimal() == is_reported

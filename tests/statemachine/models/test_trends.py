@@ -259,3 +259,13 @@ def test_rejections_raise_an_alert_only_against_an_untrained_champion(case: str,
     if case == "improving":
         cluster.record_trend(finding=TrendFinding(TrendVerdict.IMPROVING))
     assert ("not_learning" in cluster.alerts) is has_alert
+
+
+def test_a_decline_outlasts_an_ungated_import_and_its_rollback() -> None:
+    cluster = build_declining_cluster()
+    cluster.import_model("imported")
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("imported"), digest_of("g4"), Evidence("ungated")))
+    assert "regression" in cluster.alerts
+    cluster.roll_back("g4")
+    assert "regression" in cluster.alerts
+    assert cluster.trend.best == digest_of("g1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ringrift_cluster.controllers.evaluation.trend_points import replace_reference
 from statemachine.commands.trends import MAX_POINTS, Trend, TrendVerdict
 from tests.support.trends import iter_trends
 
@@ -44,3 +45,10 @@ def test_a_sudden_loss_is_reported_with_its_first_model(gain: int) -> None:
     *_, before, after = iter_trends([*levels, levels[-1] - 300], games=400)
     assert before.finding.verdict is not TrendVerdict.DECLINING
     assert (after.finding.verdict, after.best) == (TrendVerdict.DECLINING, before.best)
+
+
+@pytest.mark.parametrize("generations", [2, 20])
+def test_only_an_ungated_champion_is_assumed_to_have_declined_with_the_run(generations: int) -> None:
+    *_, trend = iter_trends([0] * 10 + [-80] * generations, games=2_000, scatter=0)
+    assert replace_reference(trend, "champion", 30, is_gated=True).finding.peak_elo == 0
+    assert replace_reference(trend, "champion", 30, is_gated=False).best_elo > 30
