@@ -100,6 +100,8 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
     # A champion's check counts too: a candidate may wait for its result, or be queued behind it at the same priority.
     if has_purpose(item, Purpose.BASELINE_CHECK):
         return True
+    if has_purpose(item, Purpose.RATING):
+        return False  # A candidate can play for the strength trend, which decides nothing about that candidate.
     gauntlet = state.gauntlets.get(item.spec.gauntlet)
     if gauntlet is not None:
         if _waits_for_first_job_on_other_node(state, gauntlet):

@@ -32,7 +32,7 @@ from statemachine.evaluation.samples import build_sample
 from statemachine.feature_levels import STRENGTH_TRENDS
 from statemachine.models.training_line import list_models_after
 from statemachine.schema.matches import pair_key
-from statemachine.schema.models import Model
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -116,6 +116,8 @@ def _start_trend(state: State, key: str, config: GameConfig, previous: Trend | N
 
 def _may_play(state: State, key: str, config: GameConfig, model: Model) -> bool:
     """Without a gate, only champions play, so that `models rollback` can restore the best model."""
+    if model.status is ModelStatus.CANDIDATE and not config.training.is_independent:
+        return False  # Training waits for the verdict on this model.
     is_champion = model.digest == queries.champion_digest(state, key)
     is_eligible = is_champion or (config.gate.promote == "test" and can_model_play(state, model))
     return is_eligible and is_available(state, model.digest)
