@@ -49,7 +49,8 @@ def build_populated_state() -> StateMachine:
         # Training jobs get the GPUs of a new machine.
         for _ in range(8):
             fleet.run_round()
-    fleet.run_policies()
+    while fleet.run_policies():
+        pass
     failed, *running = fleet.list_live_jobs()
     fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in running[:9]))
     fleet.apply(FailJob(failed.job, failed.fence, "user", ERROR, 1), DrainPeer(NODES[1], True, "a new disk is put in"))

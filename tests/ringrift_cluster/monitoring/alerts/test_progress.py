@@ -176,6 +176,8 @@ def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_web
             fail_job(fleet, job, "secret")
 
     run_for(fleet, 8 + sum(run_times_s) // 60, crash)
+    # An item with a smaller window follows a failure without a delay.
+    assert any(run_for(fleet, 1, crash) == {"retry"} for _ in range(20))
     alert = find_alert(fleet)
     assert ("secret" in alert.headline, "secret" in alert.sentence) == (False, True)
     assert run_for(fleet, 12, crash) == {"retry", "work"}
