@@ -175,13 +175,17 @@ def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_web
         if fleet.state.now_ms - job.granted_at_ms >= 1_000 * run_times_s[fleet.state.work[job.work].attempts - 1]:
             fail_job(fleet, job, "secret")
 
+    def run_until_retry_delay() -> None:
+        """An item with a smaller window follows a failure without a delay."""
+        assert any(run_for(fleet, 1, crash) == {"retry"} for _ in range(20))
+
     run_for(fleet, 8 + sum(run_times_s) // 60, crash)
-    # An item with a smaller window follows a failure without a delay.
-    assert any(run_for(fleet, 1, crash) == {"retry"} for _ in range(20))
+    run_until_retry_delay()
     alert = find_alert(fleet)
     assert ("secret" in alert.headline, "secret" in alert.sentence) == (False, True)
     assert run_for(fleet, 12, crash) == {"retry", "work"}
 
+    run_until_retry_delay()
     occupy_all_slots(fleet)
     assert run_for(fleet, 11, crash) == {"retry", "work"}
     fleet.apply(*(CancelWork(name) for name in OTHER_ITEMS))
