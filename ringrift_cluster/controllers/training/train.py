@@ -317,6 +317,9 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
         # Rounding up to whole files would exceed the size that has worked.
         files = select_training_window(state, item.config, games, only_available=True, max_games=limit.size) or files
         games = max(sum(file.counts.get("games", 0) for file in files), 1)
+        if files != select_training_window(state, item.config, games, only_available=True):
+            # A window that is given by its size would include the oversized file that this selection omits.
+            return _attach_game_files(state, item, files)
     if len(files) > imported_games.MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
         if isinstance(item, AddWork4):
             return structs.replace(item, window_games=games)

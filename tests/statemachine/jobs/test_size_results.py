@@ -7,7 +7,9 @@ import math
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.training import imported_games
 from ringrift_cluster.controllers.training.throughput import measure_trainer
+from ringrift_cluster.controllers.training.train import queue_training
 from statemachine.accounting.durations import add_sample
 from statemachine.accounting.program_limits import (
     GAMES_PER_JOB,
@@ -371,3 +373,16 @@ def test_jobs_from_before_a_step_schedule_do_not_measure_the_trainer(unit: str, 
     state = build_timed_cluster(unit).state
     trainer = measure_trainer(state, CONFIG, state.config(CONFIG), AGED, steps_percent=100)
     assert (trainer is not None) == is_measured
+
+
+@pytest.mark.parametrize("max_files", [2, imported_games.MAX_FILES])
+def test_a_limited_window_of_any_number_of_files_omits_an_oversized_file(monkeypatch, max_files: int) -> None:
+    monkeypatch.setattr(imported_games, "MAX_FILES", max_files)
+    cluster = build_limited_cluster()
+    small_files = [cluster.add_games(20) for _ in range(4)]
+    oversized_file = cluster.add_games(10 * cluster.get_limit())
+    (item,) = queue_training(cluster.state)
+    cluster.apply_steps(item)
+    digests = cluster.state.work[item.work].reads
+    assert small_files[-1] in digests
+    assert oversized_file not in digests
