@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
-from statemachine.commands.work import AddWork
+from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from tests.simulation.cluster.findings import Rule
@@ -43,6 +43,9 @@ class SizeOracle:
                 self._observe_success(state.jobs[name])
             case FailJob(job=name, error=error) if error == MEMORY_ERROR:
                 self._check_memory_failure(state.jobs[name])
+            case CancelWork(work=name):
+                for items in self._oversized_items.values():
+                    items.pop(name, None)  # The item might still have succeeded on another node.
             case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
                 self._check_window(state.work[name])
 

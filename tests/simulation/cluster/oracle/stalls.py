@@ -103,7 +103,7 @@ class StallOracle:
         if self._world.now_ms - self._delivered_at_ms.get(alert.config, -STALL_MS) < STALL_MS:
             return "a job has just delivered its result"
         for name, at_ms in self._uploaded_at_ms.items():
-            if at_ms == self._world.now_ms and state.jobs[name].config == alert.config:
+            if at_ms == self._world.now_ms and self._serves_live_item(name, alert.config):
                 return f"the upload of {name} is advancing"
         jobs = [job for job in self._list_running_jobs() if job.config == alert.config]
         if any(reason.code in FAULT_CODES for reason in alert.reasons):
@@ -117,6 +117,10 @@ class StallOracle:
             if is_whole_gang_running and state.work[job.work].status in LIVE_WORK:
                 return f"{job.job} is advancing"
         return ""
+
+    def _serves_live_item(self, name: str, key: str) -> bool:
+        state = self._world.state
+        return state.jobs[name].config == key and state.work[state.jobs[name].work].status in LIVE_WORK
 
     def _has_outlasted_recent_jobs(self, job: Job) -> bool:
         """Simulated programs report no progress, so a much larger job looks like a stuck job."""

@@ -39,6 +39,8 @@ class UnreadGamesOracle:
         #: The part of those games on which a job has trained, and the failures of the stage after such jobs.
         self._games_awaiting_export: dict[str, int] = {}
         self._failed_exports: Counter[str] = Counter()
+        #: Each config's `ahead_games`. Once exports keep failing, the unread games must not raise their own limit.
+        self._leads: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
 
     def observe_restore(self) -> None:
@@ -91,7 +93,9 @@ class UnreadGamesOracle:
         config = state.config(key)
         if config is None or not config.selfplay.ahead_games:
             return
-        limit = MAX_LEADS * config.selfplay.ahead_games + self._games_awaiting_export.get(key, 0)
+        if key not in self._leads or self._failed_exports[key] < MAX_FAILED_EXPORTS:
+            self._leads[key] = config.selfplay.ahead_games
+        limit = MAX_LEADS * self._leads[key] + self._games_awaiting_export.get(key, 0)
         games = sum(file.games for file in self.iter_unread_files(key) if not self._must_be_replaced(file))
         if games > limit:
             description = f"{name} was queued, although no model has learned from {games} games (limit: {limit})"
