@@ -57,11 +57,14 @@ class DurationEstimate(NamedTuple):
         return max(min(work_ms * self.size // self.work_ms, max_size), 1)
 
 
-def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int) -> Timing:
+def add_sample(
+    timing: Timing | None, sample: JobSample, unit: str, now_ms: int, *, is_fleet_mixed: bool = False
+) -> Timing:
     if timing is None or timing.unit != unit or _is_outdated(timing.smallest, sample):
         return Timing(unit, sample, (sample,), _add_weighted_job(WeightedJobs(), sample, 0), None, now_ms)
     recent = (*timing.recent, sample)[-MAX_SAMPLES:]
-    smallest = _choose_smallest_job(timing.smallest, sample)
+    is_misleading = is_fleet_mixed and _would_overstate_start(timing, sample)
+    smallest = timing.smallest if is_misleading else _choose_smallest_job(timing.smallest, sample)
     weighted = _add_weighted_job(timing.weighted, sample, now_ms - timing.at_ms)
     large_job = JobSample(weighted.size // weighted.count, 0, weighted.run_ms // weighted.count)
     if large_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
@@ -76,6 +79,15 @@ def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int)
 def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:
     """A larger job that took half as long shows that the small job ran with a cold cache, or ran an older program."""
     return sample.size > smallest.size and 2 * sample.run_ms < smallest.run_ms
+
+
+def _would_overstate_start(timing: Timing, sample: JobSample) -> bool:
+    """Return whether a job would become the small job, although it ran on a much slower machine than a recent job.
+
+    Its work would count as start-up. Jobs would lengthen to hide that time, so no later job could correct the error.
+    """
+    shortest_ms = min(recent.run_ms for recent in timing.recent)
+    return sample.size <= timing.smallest.size and sample.run_ms > 2 * shortest_ms
 
 
 def _choose_smallest_job(smallest: JobSample, sample: JobSample) -> JobSample:

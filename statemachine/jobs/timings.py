@@ -171,7 +171,11 @@ def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Wor
     match = txn.matches.get(match_id_of_job(job))
     games = total_games(match.result.tally) if match is not None else 0
     sample = _measure_jobs([job], games)
-    timing = _update_timing(txn, row.matches, job, sample, GAMES) if games else row.matches
+    timing = row.matches
+    if games and _is_measurable(job):
+        # Unlike self-play, the matches of all speed groups share one timing.
+        is_fleet_mixed = txn.cluster.supports(SPEED_GROUPS) and len(row.selfplay) > 1
+        timing = add_sample(timing, sample, GAMES, txn.now_ms, is_fleet_mixed=is_fleet_mixed)
     start_ms = _estimate_start_ms(row, timing)
     purpose, test = get_item_origin(work).purpose, txn.gauntlets.get(work.spec.gauntlet)
     is_first_run = purpose is Purpose.GATING and test is not None and test.spec.cap_games <= config.gate.cap_games

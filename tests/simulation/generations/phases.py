@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.openspiel_settings import choose_default_hyperparameters
+from statemachine.accounting.durations import estimate_duration
 from statemachine.models.networks import list_growth_attempts
 from tests.bench.goodput.simulation import KEY
 from tests.bench.goodput.workloads import Workload, build_othello, build_project
@@ -149,6 +150,9 @@ def _compare_with_young_run(
 ) -> Iterator[Figure]:
     period = _measure_period(run)
     yield Figure(f"games {age}, % of the second hour", 100 * period.games_per_s / second_hour.games_per_s, minimum=90)
+    timing = run.state.timings[KEY].matches
+    start_s = estimate_duration(timing).start_ms / 1_000 if timing else 0
+    yield Figure(f"assumed start-up of a match {age}, % of the truth", 100 * start_s / START_S, maximum=500)
     if second_hour.samples:
         ratio = (period.samples / period.seconds) / (second_hour.samples / second_hour.seconds)
         yield Figure(f"samples {age}, % of the second hour", 100 * ratio, minimum=90)
