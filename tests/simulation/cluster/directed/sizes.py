@@ -27,12 +27,6 @@ def _add_config(run: DirectedRun, *, has_stages: bool = False, **training_settin
     run.progress.expect_models(SOLO_CONFIG)
 
 
-def _add_nodes(run: DirectedRun, gpu_model: str, count: int) -> None:
-    for number in range(count):
-        name = f"{gpu_model.lower()}-{number}"
-        run.add_node(Machine(name, build_facts(name, gpus=1, gpu_model=gpu_model)))
-
-
 def _break_stage(run: DirectedRun, stage: str) -> None:
     run.start_cluster(gpu_nodes=3)
     _add_config(run, has_stages=True)
@@ -87,14 +81,17 @@ def outgrow_trainer_that_omits_positions(run: DirectedRun) -> None:
 
 def add_fast_machine_to_slow_fleet(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=0)
-    _add_nodes(run, "T4", count=12)
+    for number in range(20):
+        name = f"slow-{number}"
+        run.add_node(Machine(name, build_facts(name, gpus=1, gpu_model="T4")))
     run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
-    _add_config(run, steps_per_thousand_games=100)
+    _add_config(run, steps_per_thousand_games=50)
     run.wait_for_models(3)
-    _add_nodes(run, "A100", count=1)
-    run.run_for(minutes=90)
-    run.world.machines["a100-0"].power_off()
-    run.run_for(minutes=90)
+    facts = build_facts("fast", gpus=1, gpu_model="A100")
+    fast_machine = run.add_node(Machine("fast", facts, speed_factor=2))
+    run.run_for(minutes=150)
+    fast_machine.power_off()
+    run.run_for(minutes=60)
 
 
 def train_with_fixed_steps(run: DirectedRun) -> None:

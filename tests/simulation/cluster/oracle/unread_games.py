@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from statemachine.commands import Command
-from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import AddWork
@@ -41,6 +41,7 @@ class UnreadGamesOracle:
         self._failed_exports: Counter[str] = Counter()
         #: Each config's `ahead_games`. Once exports keep failing, the unread games must not raise their own limit.
         self._leads: dict[str, int] = {}
+        self._imports: dict[str, AddGames | QueueGames] = {}
         world.cluster.observers.append(self._observe_command)
 
     def observe_restore(self) -> None:
@@ -62,11 +63,20 @@ class UnreadGamesOracle:
                     self._failed_exports[item.spec.config] += 1
             case AddWork(work=name, work_type="selfplay", config=key) if not is_from_user(state.work[name]):
                 self._check_new_item(name, key)
+            case AddGames() | QueueGames():
+                self._imports[command.digest] = command
             case RemoveArtifacts(digests=digests):
+                for removed_import in filter(None, map(self._imports.get, digests)):
+                    self._forget_oldest_games(removed_import.config, removed_import.games)
                 for files in self._files.values():
                     files[:] = [file for file in files if file.digest not in digests]
             case DeleteResource(resource=resource):
                 self._files.pop(resource.removeprefix("config/"), None)
+
+    def _forget_oldest_games(self, key: str, games: int) -> None:
+        """The cluster subtracts a removed import from the waiting games, even if training has read that import."""
+        while games > 0 and self._files[key]:
+            games -= self._files[key].pop(0).games
 
     def _observe_result(self, name: str) -> None:
         state = self._world.state
