@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
-from statemachine.commands.jobs import FailJob, ReportInputTransfer
+from statemachine.commands.jobs import CompleteJob, FailJob, ReportInputTransfer
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import JOB_REPLACEMENT
@@ -15,6 +15,7 @@ from statemachine.origins import is_pipeline_item, is_stage_item
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.work import chains
 from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Defect
@@ -69,6 +70,11 @@ class RecoveryOracle:
                 self._delayed_until_ms[state.work[name].spec.config] = now_ms + RETRY_DELAY_MS
             case FailJob(job=name, error_class=error_class) if error_class not in ("lost", "stopped", "infrastructure"):
                 self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
+            case CompleteJob(job=name) if state.jobs[name].work_type == "training":
+                # A user who retries a cancelled training item may leave the stage after that item cancelled.
+                stages = chains.list_item_and_later_stages(state, state.work[state.jobs[name].work])
+                if any(stage.status is WorkStatus.CANCELLED and REASON in stage.reason for stage in stages[1:]):
+                    self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
             case RegisterOrphan(config=key, artifact_kind=kind) if kind == TRAINING_STATE:
                 # The config has needed an operator until now, but the alert is gone when the wait is judged.
                 self._waiting_since_ms = {
