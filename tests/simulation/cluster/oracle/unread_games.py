@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
+from statemachine.commands.branches import TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import AddWork
@@ -70,6 +71,9 @@ class UnreadGamesOracle:
                     self._forget_oldest_games(removed_import.config, removed_import.games)
                 for files in self._files.values():
                     files[:] = [file for file in files if file.digest not in digests]
+            case TakeOverBranch(branch=key):
+                # The games of the branch join the parent's window, and displace the parent's older games.
+                self._files.pop(state.branches[key].spec.parent, None)
             case DeleteResource(resource=resource):
                 self._files.pop(resource.removeprefix("config/"), None)
 
