@@ -89,10 +89,13 @@ class RecoveryOracle:
             return
         self._waiting_since_ms = {wait: self._waiting_since_ms.get(wait, world.now_ms) for wait in self._iter_waits()}
         for wait, since_ms in self._waiting_since_ms.items():
-            if world.now_ms - since_ms < wait.limit_ms:
+            waited_ms = world.now_ms - since_ms
+            # An alert can end just before the limit, so it is also read half way.
+            if waited_ms < wait.limit_ms and waited_ms != wait.limit_ms // 2:
                 continue
-            self._waiting_since_ms[wait] = world.now_ms
-            if not wait.config or not needs_operator(collect_all_alerts(world.state), wait.config):
+            if wait.config and needs_operator(collect_all_alerts(world.state), wait.config):
+                self._waiting_since_ms[wait] = world.now_ms
+            elif waited_ms >= wait.limit_ms:
                 world.findings.report(Rule.RECOVERY, f"for {wait.limit_ms / MINUTE_MS:g} min, {wait.description}")
 
     def _iter_waits(self) -> Iterator[Wait]:
