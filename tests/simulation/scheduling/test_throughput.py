@@ -223,7 +223,7 @@ def test_one_gpu_alternates_between_full_self_play_and_training() -> None:
     assert spent.total_s + 3 * spent.work_s["training"] > 0.85 * 4 * 3_000
 
 
-@pytest.mark.parametrize("elo_loss", [170, 600], ids=["against the champion", "against the baseline"])
+@pytest.mark.parametrize("elo_loss", [240, 600], ids=["against the champion", "against the baseline"])
 def test_a_collapsed_trainer_returns_to_the_champion_and_recovers(elo_loss: int) -> None:
     simulation = start(LEARNER_COSTS, build_learner_config(), slots=4, step_s=4)
     state = simulation.state
@@ -234,6 +234,7 @@ def test_a_collapsed_trainer_returns_to_the_champion_and_recovers(elo_loss: int)
         simulation.step()
     champion = state.index.champions[KEY]
     assert "collapse" in [alert.kind for alert in find_state_alerts(state)]
+    assert has_played_gating_games(state, state.training_lines[KEY].collapse.model) == (elo_loss < 600)
     simulation.draw_elo_gain = lambda generation: 100
     simulation.run_until(lambda: not state.training_lines[KEY].collapse)
     later_items = [item for item in state.work.values() if item.seq > collapsed_at_seq and item.status != "cancelled"]
