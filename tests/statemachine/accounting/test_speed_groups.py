@@ -6,7 +6,7 @@ import pytest
 
 from statemachine.commands.peers import RemovePeer
 from statemachine.feature_levels import SPEED_GROUPS
-from tests.support.state_machine import CONFIG
+from tests.support.state_machine import CONFIG, complete_job
 from tests.support.timed_jobs import JOB_MS, START_MS, TimedPipeline
 
 CPU_NODES = dict.fromkeys("abc", "")
@@ -59,3 +59,12 @@ def test_an_earlier_level_keeps_one_timing_per_device_type() -> None:
     pipeline.measure_nodes(a=20, b=100)
     assert list(pipeline.timings.selfplay) == ["cpu"]
     assert not pipeline.timings.speed_groups
+
+
+def test_a_match_job_without_a_result_is_charged_but_not_timed() -> None:
+    pipeline = TimedPipeline({"a": ""})
+    work = pipeline.start("evaluation", "a")
+    pipeline.wait(2_000)
+    pipeline.cluster.apply_steps(complete_job(work))
+    assert pipeline.timings.matches is None
+    assert pipeline.timings.rating_time.machine_ms >= 2_000
