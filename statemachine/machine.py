@@ -52,7 +52,7 @@ from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs.lifecycle import grant_full_leases_after_restore
-from statemachine.models import training_line
+from statemachine.models import line_recovery
 from statemachine.nodes import membership
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State
@@ -181,7 +181,7 @@ class StateMachine:
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
         orphans.mark_nodes_as_owing_orphan_reports(txn)
-        training_line.record_restore(txn)
+        line_recovery.record_restore(txn)
         grant_full_leases_after_restore(txn)
         command_runs.cancel_unstarted_commands_after_restore(txn)
         txn.voters.put(VOTERS_KEY, Voters(self.index, "", (voter,)))

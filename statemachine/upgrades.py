@@ -11,7 +11,7 @@ from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import CHAMPION_PERIODS, PRICE_HISTORY, REGISTRATION_DEADLINES, TRAINING_LINES
-from statemachine.models.training_line import store_inferred_lines
+from statemachine.models.line_storage import store_inferred_lines
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 

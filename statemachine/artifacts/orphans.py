@@ -20,8 +20,8 @@ from statemachine.commands.orphans import (
 )
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import ORPHAN_ORIGINS, REACHABLE_CHAMPIONS
+from statemachine.models import line_recovery, reproductions
 from statemachine.models import registry as model_registry
-from statemachine.models import reproductions, training_line
 from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import SSH
@@ -109,7 +109,7 @@ def _create_artifact_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origi
         _create_model_row_for_orphan(txn, cmd, origin)
         _register_lost_training_state(txn, cmd.config, origin)
     elif kind == TRAINING_STATE and cmd.config:
-        training_line.record_recovered_state(txn, txn.artifacts.require(cmd.digest))
+        line_recovery.record_recovered_state(txn, txn.artifacts.require(cmd.digest))
 
 
 def _adopt_original_sequence_number(txn: Txn, origin: Origin) -> int:
@@ -175,7 +175,7 @@ def _create_model_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origin) 
             txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster")
         )
     was_champion = stands_in or cmd.status is ModelStatus.CHAMPION
-    training_line.record_recovered_model(txn, txn.models.require(cmd.digest), was_champion=was_champion)
+    line_recovery.record_recovered_model(txn, txn.models.require(cmd.digest), was_champion=was_champion)
     is_replaceable = is_vacant or (champion is not None and model_registry.is_initial_champion(champion))
     replaces_champion = cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch
     if stands_in or replaces_champion:

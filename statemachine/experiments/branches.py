@@ -36,8 +36,8 @@ from statemachine.feature_levels import (
     CHECKED_TAKEOVERS,
     LATE_TAKEOVER_UNDO,
 )
+from statemachine.models import line_changes
 from statemachine.models import registry as model_registry
-from statemachine.models import training_line
 from statemachine.models.networks import find_growth_attempt_of_model
 from statemachine.models.rejections import reject_candidate
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
@@ -99,8 +99,8 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     record_champion(txn, key, champion, PeriodCause.INHERITED, f"the champion of {parent}")
-    training_line.start_branch_line(txn, key, champion)
-    training_line.inherit_head_of_parent(txn, key, parent)
+    line_changes.start_branch_line(txn, key, champion)
+    line_changes.inherit_head_of_parent(txn, key, parent)
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
@@ -281,7 +281,7 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
         rollback = RollbackModel(parent, champion_to_restore, previous, cmd.reason)
         model_registry.roll_back_champion(txn, rollback, PeriodCause.BRANCH_ROLLBACK)
     if takeover.model is not None and takeover.before:
-        training_line.undo_branch_promotion(txn, parent, takeover.champion)
+        line_changes.undo_branch_promotion(txn, parent, takeover.champion)
 
     champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     is_still_parent_champion = previous == takeover.champion and not champion_to_restore
@@ -322,7 +322,7 @@ def _is_champion_from_attempt(txn: Txn, branch: Branch) -> bool:
     attempt = find_growth_attempt_of_model(txn.state, champion)
     if attempt is None:
         # A restore can lose the row of a later attempt. The models that are recovered from it join the current line.
-        first_model = training_line.find_first_model_of_line(txn.state, parent, champion)
+        first_model = line_changes.find_first_model_of_line(txn.state, parent, champion)
         return branch.taken_over is not None and first_model == branch.taken_over.champion
     if attempt.taken_over is not None and attempt.seq > branch.seq:
         raise Refused(
@@ -379,6 +379,6 @@ def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str])
     model_registry.demote_champion(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
     record_champion(txn, branch, index.champions.get(like, ""), PeriodCause.INHERITED, f"the champion of {like}")
-    training_line.start_branch_line(txn, branch, index.champions.get(like, ""))
+    line_changes.start_branch_line(txn, branch, index.champions.get(like, ""))
     _mark_branch_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

@@ -41,7 +41,7 @@ from statemachine.jobs import (
     start_failures,
     timings,
 )
-from statemachine.models import training_line
+from statemachine.models import line_results
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.transitions import handles
@@ -262,7 +262,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if job.output_upload:
         result_copies.register_uploaded_copies(txn, finished_job, job.output_upload)
     if cmd.outputs:
-        training_line.record_training_result(txn, work, finished_job)
+        line_results.record_training_result(txn, work, finished_job)
     size_results.record_success(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
     artifact_registry.mark_imports_as_trained(txn, work)

@@ -17,7 +17,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from statemachine.feature_levels import SOUND_MODELS
-from statemachine.models import training_line
+from statemachine.models import line_changes, training_line
 from statemachine.models.gate_role import has_played_gating_games, uses_untested_models
 from statemachine.models.networks import iter_model_and_ancestors
 from statemachine.models.rejections import reject_candidate, was_skipped
@@ -85,9 +85,9 @@ def _return_to_sound_model(txn: Txn, key: str, champion: str) -> bool:
     """Drop the models that may be damaged from a config's line. Return False if its trainer has a state."""
     sound = find_sound_model(txn.state, key)
     if sound is None or sound.returns >= MAX_RETURNS or sound.model not in txn.artifacts.rows:
-        return training_line.return_to_model(txn, key, champion)
+        return line_changes.return_to_model(txn, key, champion)
     txn.training_lines.change(key, sound=replace(sound, returns=sound.returns + 1))
-    return training_line.return_to_model(txn, key, sound.model)
+    return line_changes.return_to_model(txn, key, sound.model)
 
 
 def _discard_untrained_games(txn: Txn, key: str, players: set[str]) -> None:

@@ -20,7 +20,7 @@ from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import MODELS_SHARED_BY_BRANCHES, PROMOTION_OF_REJECTED_MODELS, UNGATED_PROMOTION
-from statemachine.models import collapses, training_line
+from statemachine.models import collapses, line_changes
 from statemachine.models.rejections import SKIPPED
 from statemachine.origins import get_model_origin
 from statemachine.schema.champions import PROMOTION_CAUSES, PeriodCause
@@ -96,7 +96,7 @@ def _accept_duplicate_model_from_branch(txn: Txn, model: Model, config: str) -> 
     if config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
         record_champion(txn, config, model.digest, PeriodCause.INHERITED)
-        training_line.start_branch_line(txn, config, model.digest)
+        line_changes.start_branch_line(txn, config, model.digest)
         return True
     return config in index.champions
 
@@ -123,7 +123,7 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
     cause = cause or PROMOTION_CAUSES[cmd.evidence.kind]
     record_champion(txn, cmd.config, cmd.model, cause, cmd.evidence.note)
-    training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
+    line_changes.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     collapses.trust_new_champion(txn, cmd.config, cmd.model)
     if champion:
         txn.totals.put(cmd.config, replace(totals, promotions=totals.promotions + 1))
@@ -242,7 +242,7 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = Period
     demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)
-    training_line.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
+    line_changes.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     collapses.trust_new_champion(txn, cmd.config, cmd.model)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     test = txn.gauntlets.get(txn.origin.group) if txn.origin else None

@@ -14,7 +14,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3
 from statemachine.commands.models import RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import SOUND_MODELS, SUPPORTED_FEATURE_LEVEL
-from statemachine.models import training_line
+from statemachine.models import line_storage
 from statemachine.models.gate_role import is_gate_required
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import build_pipeline_origin
@@ -284,7 +284,7 @@ def test_training_returns_to_the_champion_if_the_sound_model_is_unusable(case: s
 
 
 def test_the_sound_model_outlasts_retention_and_the_length_limit_of_the_line(monkeypatch) -> None:
-    monkeypatch.setattr(training_line, "MAX_STEPS", 3)
+    monkeypatch.setattr(line_storage, "MAX_STEPS", 3)
     cluster = train_and_play()
     cluster.apply_steps(change_setting("retention", Retention(rejected_models=0)))
     for name in ("g1", "g2"):

@@ -13,7 +13,7 @@ from statemachine.commands.models import RefuseModel, ReproduceModel
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.orphans import Origin, RegisterOrphan3
 from statemachine.commands.work import CancelWork
-from statemachine.models import training_line
+from statemachine.models import line_storage, training_line
 from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -292,14 +292,14 @@ def test_a_branch_falls_back_to_the_state_of_its_parent_if_that_of_the_champion_
 
 
 def test_only_the_newest_lines_and_steps_are_stored(monkeypatch):
-    monkeypatch.setattr(training_line, "MAX_STEPS", 4)
+    monkeypatch.setattr(line_storage, "MAX_STEPS", 4)
     cluster = LineCluster(keeps_state=False)
-    for number in range(training_line.MAX_LINES + 1):
+    for number in range(line_storage.MAX_LINES + 1):
         cluster.import_model(f"imported {number}")
         cluster.promote(f"imported {number}")
     cluster.train("g1", "g2", "g3", "g4", "g5")
     lines = cluster.state.training_lines[CONFIG].lines
-    assert len(lines) == training_line.MAX_LINES
+    assert len(lines) == line_storage.MAX_LINES
     assert [entry.model for entry in lines[0]] == [digest_of(name) for name in ("g5", "g4", "g3", "imported 8")]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from statemachine.models.training_line import MAX_LINES
+from statemachine.models.line_storage import MAX_LINES
 from tests.simulation.cluster.strengths import Weights
 
 

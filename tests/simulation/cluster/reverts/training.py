@@ -5,7 +5,8 @@ from __future__ import annotations
 from ringrift_cluster.controllers import work_items
 from statemachine.commands.orphans import Origin
 from statemachine.jobs.checkpoint_fallback import Judgement
-from statemachine.models.training_line import _add_steps, get_training_lines
+from statemachine.models.line_results import _add_steps
+from statemachine.models.training_line import get_training_lines
 from statemachine.state import State
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import (
@@ -20,9 +21,12 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
 _LINE = "statemachine.models.training_line"
+_RESULTS = "statemachine.models.line_results"
+_CHANGES = "statemachine.models.line_changes"
+_RECOVERY = "statemachine.models.line_recovery"
 #: The rules of feature level 5, which infer the line of training from sequence numbers.
 _INFERRED_LINES = {
-    f"{_LINE}.TRAINING_LINES": NEVER,
+    **{f"{module}.TRAINING_LINES": NEVER for module in (_LINE, _RESULTS, _CHANGES, _RECOVERY)},
     f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
     f"{CONTROLLERS}.training.validation.TRAINING_LINES": NEVER,
 }
@@ -49,12 +53,12 @@ REVERTS = {
     "promoted-branch-is-not-trained": Revert(Rule.TRAINING, lines.promote_branch_during_training, _INFERRED_LINES),
     "manual-item-restarts-training": Revert(Rule.TRAINING, lines.add_training_item_by_hand, _INFERRED_LINES),
     "rollback-keeps-branch-state": Revert(
-        Rule.TRAINING, lines.roll_back_branch_after_training, {f"{_LINE}.undo_branch_promotion": lambda *_: None}
+        Rule.TRAINING, lines.roll_back_branch_after_training, {f"{_CHANGES}.undo_branch_promotion": lambda *_: None}
     ),
     "stopped-job-restarts-training": Revert(
         Rule.TRAINING,
         training.stop_training_half_way,
-        {f"{_LINE}._add_steps": _add_steps_without_input_state},
+        {f"{_RESULTS}._add_steps": _add_steps_without_input_state},
     ),
     "restore-restarts-training": Revert(
         Rule.TRAINING,
@@ -98,7 +102,11 @@ REVERTS = {
     "rollback-keeps-larger-network": Revert(
         Rule.GROWTH,
         networks.roll_back_switch_during_training,
-        {f"{_LINE}.reject_candidate": lambda *_: None, f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER},
+        {
+            f"{_RESULTS}.reject_candidate": lambda *_: None,
+            f"{_CHANGES}.reject_candidate": lambda *_: None,
+            f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
+        },
         other_rules=(Rule.TRAINING,),
     ),
     "equal-time-games-are-rated": Revert(
