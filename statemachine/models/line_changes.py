@@ -53,6 +53,8 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
         leaves_line = is_chosen and not has_model(own_line, replaced) and not _have_states_expired(state, own_line)
         if leaves_line or follows_champion:
             _change_line(txn, key, (own_line, *(line for line in lines if line is not own_line)))
+            if trend is not None and has_model(lines[0], trend.best):
+                trend = None  # The measurements of the abandoned line say nothing about the restored line.
     is_by_regression_check = txn.origin and txn.origin.purpose is Purpose.REGRESSION_CHECK
     keeps_descendants = _trains_with_state(state, key) or (is_by_regression_check and is_independent(state, key))
     if is_chosen and not keeps_descendants:

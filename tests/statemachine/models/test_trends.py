@@ -14,7 +14,7 @@ from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.commands.models import PromoteModel, RefuseModel
-from statemachine.commands.trends import RecordTrend, TrendFinding, TrendVerdict
+from statemachine.commands.trends import RecordTrend, Trend, TrendFinding, TrendVerdict
 from statemachine.errors import Code
 from statemachine.feature_levels import STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models.trends import get_trend
@@ -269,3 +269,21 @@ def test_a_decline_outlasts_an_ungated_import_and_its_rollback() -> None:
     cluster.roll_back("g4")
     assert "regression" in cluster.alerts
     assert cluster.trend.best == digest_of("g1")
+
+
+@pytest.mark.parametrize("is_import_older", [False, True])
+def test_the_decline_of_an_abandoned_line_does_not_affect_the_restored_line(is_import_older: bool) -> None:
+    cluster = TrendCluster()
+    if is_import_older:
+        cluster.import_model("imported")
+    cluster.train_champion("g1")
+    cluster.change_gate(promote="test")
+    cluster.train("g2")
+    if not is_import_older:
+        cluster.import_model("imported")
+    cluster.promote("imported")
+    trend = Trend(digest_of("imported"), 2, 9, digest_of("imported"), "", finding=TrendFinding(TrendVerdict.DECLINING))
+    cluster.apply_steps(RecordTrend(CONFIG, trend, cluster.state.training_lines[CONFIG].trend_seq))
+    cluster.roll_back("g1")
+    assert cluster.head() == ("g2", "")
+    assert "regression" not in cluster.alerts
