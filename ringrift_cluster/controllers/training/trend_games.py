@@ -16,6 +16,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 )
 from ringrift_cluster.controllers.evaluation.trend_points import add_measurement, replace_reference
 from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.selfplay_model import can_model_play
 from ringrift_cluster.controllers.work_items import (
     ItemSeries,
@@ -32,7 +33,7 @@ from statemachine.evaluation.samples import build_sample
 from statemachine.feature_levels import STRENGTH_TRENDS
 from statemachine.models.training_line import list_models_after
 from statemachine.schema.matches import pair_key
-from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.models import Model
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -116,7 +117,7 @@ def _start_trend(state: State, key: str, config: GameConfig, previous: Trend | N
 
 def _may_play(state: State, key: str, config: GameConfig, model: Model) -> bool:
     """Without a gate, only champions play, so that `models rollback` can restore the best model."""
-    if model.status is ModelStatus.CANDIDATE and not config.training.is_independent:
+    if not config.training.is_independent and model.digest in list_untested_candidates(state, key):
         return False  # Training waits for the verdict on this model.
     is_champion = model.digest == queries.champion_digest(state, key)
     is_eligible = is_champion or (config.gate.promote == "test" and can_model_play(state, model))

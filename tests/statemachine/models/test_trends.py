@@ -9,8 +9,10 @@ from ringrift_cluster.controllers.garbage_collection import find_expired_artifac
 from ringrift_cluster.controllers.training.trend_games import advance_trend
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from ringrift_cluster.monitoring.alerts.rating_declines import collect_configs_judged_by_trend
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.match_budget import may_start_trend_games
 from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.commands.models import PromoteModel, RefuseModel
@@ -36,8 +38,10 @@ from tests.support.training_lines import BRANCH, LineCluster
 class TrendCluster(LineCluster):
     """A config without a gate, which retains a single former champion."""
 
-    def __init__(self, *, keeps_state: bool = False, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        super().__init__(keeps_state=keeps_state, level=level, pacing="independent")
+    def __init__(
+        self, *, keeps_state: bool = False, level: int = SUPPORTED_FEATURE_LEVEL, pacing: str = "independent"
+    ) -> None:
+        super().__init__(keeps_state=keeps_state, level=level, pacing=pacing)
         self.apply_steps(change_setting("retention", Retention(former_models=1)))
         self.change_gate(promote="always", stage=replace(self.state.config(CONFIG).gate.stage, max_attempts=1))
 
@@ -287,3 +291,17 @@ def test_the_decline_of_an_abandoned_line_does_not_affect_the_restored_line(is_i
     cluster.roll_back("g1")
     assert cluster.head() == ("g2", "")
     assert "regression" not in cluster.alerts
+
+
+@pytest.mark.parametrize("pacing", ["lockstep", "independent"])
+def test_the_trend_games_of_a_candidate_never_delay_its_verdict(pacing: str) -> None:
+    cluster = TrendCluster(pacing=pacing)
+    cluster.change_gate(promote="test", baselines=(), floor_games=100, cap_games=100)
+    cluster.train("g1")
+    test = cluster.play_gating_games("g1", 25, 25, floor_games=100, cap_games=100)
+    if pacing == "lockstep":
+        assert not cluster.run_controller()
+        cluster.apply_steps(ConcludeGauntlet(test, "inconclusive", Evidence("gauntlet", test, 100, 50)))
+    assert cluster.status("g1") == "candidate"
+    (item,) = cluster.run_controller()
+    assert compute_critical_path_rank(cluster.state, cluster.state.work[item.work]) is CriticalPathRank.RATING
