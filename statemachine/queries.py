@@ -6,6 +6,7 @@ indexes and never scan a table.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import islice
@@ -26,7 +27,6 @@ from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Job
-from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
 from statemachine.settings.projects import ProjectVersion
@@ -224,12 +224,10 @@ def champion_digest(state: State, config: str) -> str:
     return state.index.champions.get(config, "")
 
 
-def champion_history(state: State, *configs: str) -> list[str]:
+def champion_history(state: State, *configs: str, limit: int | None = None) -> list[str]:
     """Return the digests of the current and former champions of these configs, newest first."""
-    models = [state.models[digest] for config in configs for _, digest in state.index.models.get(config, ())]
-    promoted = [model for model in models if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER)]
-    promoted.sort(key=lambda model: (model.promoted_at_ms, model.seq), reverse=True)
-    return [model.digest for model in promoted]
+    histories = (reversed(state.index.promoted_models.get(config, ())) for config in configs)
+    return [digest for _, _, digest in islice(heapq.merge(*histories, reverse=True), limit)]
 
 
 def candidate_digests(state: State, config: str) -> list[str]:

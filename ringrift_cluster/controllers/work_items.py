@@ -81,8 +81,11 @@ def filter_models_read_by_unfinished_work(state: State, key: str, predicate: Cal
 
     The result is small regardless of the number of pending items.
     """
-    entries = chain(state.index.models.get(key, ()), state.index.artifacts.get((HEURISTIC, key), ()))
-    return {digest for _, digest in entries if digest in state.index.readers and predicate(state, digest)}
+    readers = state.index.readers
+    # An intersection of key views iterates over the smaller view.
+    models = (digest for digest in readers.keys() & state.models.keys() if state.models[digest].config == key)
+    weights = (digest for _, digest in state.index.artifacts.get((HEURISTIC, key), ()) if digest in readers)
+    return {digest for digest in chain(models, weights) if predicate(state, digest)}
 
 
 def list_transitive_dependencies(state: State, item: Work) -> list[Work]:

@@ -192,7 +192,7 @@ def _iter_recent_models(state: State) -> Iterator[tuple[str, str]]:
             yield newest, f"newest model of {config}"
         yield from ((digest, f"candidate of {config}") for digest in queries.candidate_digests(state, config))
         # A new champion is tested against the previous one, and rolled back if it loses.
-        for digest in queries.champion_history(state, config)[1:2]:
+        for digest in queries.champion_history(state, config, limit=2)[1:]:
             yield digest, f"previous champion of {config}"
     yield from _iter_tested_models(state)
 

@@ -58,7 +58,7 @@ def collect_training_states_to_retain(state: State) -> set[str]:
             # A rollback returns to the head of a replaced line.
             retained.update(_iter_states_to_retain(state, durability, line, NEWEST_RETAINED if position == 0 else 1))
         # A rollback restores the previous champion, from which a branch may then start.
-        former_champions = [digest for digest in queries.champion_history(state, key) if digest != champion]
+        former_champions = [digest for digest in queries.champion_history(state, key, limit=2) if digest != champion]
         models += former_champions[:1]
         for digest in (champion, *queries.candidate_digests(state, key)):
             models.append(digest)

@@ -18,6 +18,7 @@ from statemachine.tallies import ConfigResults
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _CHAMPION = ModelStatus.CHAMPION
 _CANDIDATE = ModelStatus.CANDIDATE
+_PROMOTED = (ModelStatus.CHAMPION, ModelStatus.FORMER)
 _OPEN_TEST = frozenset({GauntletStatus.RUNNING, GauntletStatus.INCONCLUSIVE})
 
 
@@ -30,6 +31,8 @@ class ModelIndexes:
         self.models: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: The champion of each config. A branch without its own champion uses the model that it started from.
         self.champions: dict[str, str] = {}
+        #: (promoted_at_ms, seq, digest) of each config's current and former champions, in order of promotion.
+        self.promoted_models: dict[str, SortedTuples[tuple[int, int, str]]] = {}
         #: The number of stored periods as champion in each config.
         self.champion_period_counts: dict[str, int] = {}
         #: (seq, digest) of each config's models that are awaiting a verdict.
@@ -57,6 +60,10 @@ class ModelIndexes:
         return self._parents.get(config, config)
 
     def _index_model(self, key: str, old: Model | None, new: Model | None) -> bool:
+        for model, delta in ((old, -1), (new, 1)):
+            if model is not None and model.status in _PROMOTED:
+                entry = model.promoted_at_ms, model.seq, key
+                add_or_remove_sorted_entry(self.promoted_models, model.config, entry, delta)
         if new is None:
             assert old is not None
             self._remove_model(key, old)

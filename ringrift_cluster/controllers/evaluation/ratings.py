@@ -163,7 +163,7 @@ def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tupl
     if branch_pair is not None:
         return branch_pair
 
-    recent_champions = queries.champion_history(state, *config_keys)[: 2 * MAX_CHAMPIONS]
+    recent_champions = queries.champion_history(state, *config_keys, limit=2 * MAX_CHAMPIONS)
     contenders = [
         rated_player_name(digest, config) for digest in recent_champions[:MAX_CHAMPIONS] if digest in available
     ]
@@ -209,7 +209,7 @@ def _is_contested(standing: PairStanding) -> bool:
 def _is_result_certain(state: State, key: str, config: GameConfig, baseline: str) -> bool:
     """Return whether the latest champions that played a baseline have won or lost nearly all of those games."""
     total_half_points = total_game_count = 0
-    for age, digest in enumerate(queries.champion_history(state, key)[:MAX_CHAMPIONS]):
+    for age, digest in enumerate(queries.champion_history(state, key, limit=MAX_CHAMPIONS)):
         half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), baseline)
         total_half_points += half_points
         total_game_count += games

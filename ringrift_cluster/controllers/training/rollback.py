@@ -65,7 +65,7 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
     if test is None:
         if not config.gate.watch_games:
             return []
-        history = queries.champion_history(state, key)
+        history = queries.champion_history(state, key, limit=2)
         if len(history) < 2 or history[1] != predecessor_digest:
             return []
         if not may_start_routine_match(state, key, config):
