@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from itertools import takewhile
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.feature_levels import SOUND_MODELS
@@ -22,7 +23,7 @@ from statemachine.models.gate_role import has_played_gating_games, uses_untested
 from statemachine.models.networks import iter_model_and_ancestors
 from statemachine.models.rejections import reject_candidate, was_skipped
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.schema.training_lines import Collapse, SoundModel
+from statemachine.schema.training_lines import Collapse, CollapseSeries, SoundModel
 from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.types import Evidence
@@ -32,6 +33,8 @@ from statemachine.work.window import has_collapsed
 MAX_REASON = 256
 #: A model can play well and still be unfit for training. After this many returns to it, training uses the champion.
 MAX_RETURNS = 2
+#: A series ends after this many generations without a collapse. A loss of 2 Elo per generation collapses sooner.
+SERIES_GENERATIONS = 100
 
 
 def record_collapse(txn: Txn, digest: str, champion: str, reason: str, *, has_played: bool) -> None:
@@ -51,12 +54,34 @@ def record_collapse(txn: Txn, digest: str, champion: str, reason: str, *, has_pl
     _discard_untrained_games(txn, key, {digest for digest in digests if not has_collapsed(txn.state, digest)})
     for suspect_digest in digests:
         txn.derivations.change(suspect_digest, collapsed=True)
-    if _return_to_sound_model(txn, key, champion):
+    has_returned = _return_to_sound_model(txn, key, champion)
+    if has_returned:
         evidence = Evidence(kind="line", note=f"not tested, because its ancestor g{model.generation} has collapsed")
         for descendant in descendants:
             reject_candidate(txn, descendant.digest, evidence)
-    txn.training_lines.change(key, collapse=Collapse(digest, reason[:MAX_REASON], txn.now_ms))
+    collapse = Collapse(digest, reason[:MAX_REASON], txn.now_ms)
+    # The successive models of one damaged state are a single collapse.
+    if has_returned or txn.training_lines.require(key).collapse is None:
+        _extend_collapse_series(txn, key, collapse)
+    txn.training_lines.change(key, collapse=collapse)
     txn.emit("TrainingCollapsed", digest, config=key, generation=str(model.generation), reason=reason[:MAX_REASON])
+
+
+def _extend_collapse_series(txn: Txn, key: str, collapse: Collapse) -> None:
+    """The series serves only the alert, which a branch does not raise."""
+    if txn.cluster.supports(SOUND_MODELS) and key not in txn.branches.rows:
+        series = find_collapse_series(txn.state, key)
+        count = series.count + 1 if series is not None else 1
+        txn.training_lines.change(key, collapse_series=CollapseSeries(count, collapse))
+
+
+def find_collapse_series(state: State, key: str) -> CollapseSeries | None:
+    """Return a config's series of collapses, unless the series has ended."""
+    row = state.training_lines.get(key)
+    if row is None or not row.collapse_series:
+        return None
+    latest_generation = state.models[row.collapse_series.latest.model].generation
+    return row.collapse_series if state.totals[key].generations - latest_generation < SERIES_GENERATIONS else None
 
 
 def find_sound_model(state: State, key: str) -> SoundModel | None:
@@ -133,5 +158,7 @@ def trust_new_champion(txn: Txn, key: str, digest: str) -> None:
     if has_collapsed(txn.state, digest):
         txn.derivations.change(digest, collapsed=False)
     row = txn.training_lines.get(key)
+    if row is not None and row.collapse_series:
+        txn.training_lines.put(key, replace(row, collapse_series=UNSET))
     if row is not None and row.collapse is not None:
         txn.training_lines.change(key, collapse=None)

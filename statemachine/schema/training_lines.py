@@ -41,6 +41,13 @@ class Collapse(Struct, frozen=True, gc=False):
     at_ms: int
 
 
+class CollapseSeries(Struct, frozen=True, gc=False):
+    """Collapses under one champion that have followed each other closely."""
+
+    count: int
+    latest: Collapse
+
+
 class SoundModel(Struct, frozen=True, gc=False):
     """A model of the line whose gating test showed no large loss."""
 
@@ -63,6 +70,8 @@ class TrainingLines(Struct, frozen=True, gc=False):
     restored: RestoredLine | None = None
     #: The latest collapse, until a later model is tested as sound, or the champion changes.
     collapse: Collapse | None = None
+    #: Unlike `collapse`, the series outlasts a sound model.
+    collapse_series: Annotated[CollapseSeries | UnsetType, SinceLevel(SOUND_MODELS)] = UNSET
     #: The newest model that was tested as sound.
     sound: Annotated[SoundModel | UnsetType, SinceLevel(SOUND_MODELS)] = UNSET
     #: How the strength of the current line changes.

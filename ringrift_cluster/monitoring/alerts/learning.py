@@ -18,11 +18,13 @@ from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.trends import Trend, TrendVerdict
 from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.evaluation.elo import describe_if_target_elo_reached
+from statemachine.models.collapses import find_collapse_series
 from statemachine.models.registry import is_initial_champion
 from statemachine.models.rejections import was_skipped
 from statemachine.models.trends import get_trend, get_trend_with_verdict
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.training_lines import CollapseSeries
 from statemachine.state import State
 
 #: Number of consecutive training runs worse than a constant prediction that raises an alert. One may be chance.
@@ -130,20 +132,32 @@ COLLAPSE = AlertKind("collapse", "A trained model cannot play, or is much weaker
 
 
 def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
-    rows = (state.training_lines[key] for key in keys if key in state.training_lines)
-    collapses = [(row.config, row.collapse) for row in rows if row.collapse is not None]
-    if collapses:
-        key, collapse = collapses[0]
-        name = f"g{state.models[collapse.model].generation}"
-        text = f"{_format_config_count(len(collapses), 'has', 'have')} a model that collapsed; {name} of {key}"
-        remedy = "lower the learning rate"
-        if state.keeps_training_state(key):
-            remedy += ", and remove the damaged training states with `ringrift-node artifacts remove`"
-        advice = (
-            f": {summarize_error(collapse.reason)}; the champion plays all games until a later model finishes a gating "
-            f"match without a large loss; see `ringrift-node models show {key} {name}`; if this recurs, {remedy}"
-        )
-        yield COLLAPSE.build_alert(len(collapses), text, advice, work_type="training")
+    collapses = [(key, series) for key in keys if (series := _find_collapses_to_report(state, key))]
+    if not collapses:
+        return
+    key, series = collapses[0]
+    name = f"g{state.models[series.latest.model].generation}"
+    text = f"{_format_config_count(len(collapses), 'has', 'have')} a model that collapsed; {name} of {key}"
+    advice = f": {summarize_error(series.latest.reason)}"
+    if state.training_lines[key].collapse is not None:
+        advice += "; the champion plays all games until a later model finishes a gating match without a large loss"
+    advice += f"; see `ringrift-node models show {key} {name}`"
+    if series.count > 1:
+        advice += f"; training has collapsed {series.count} times without a promotion, so lower the learning rate"
+    else:
+        advice += "; if this recurs, lower the learning rate"
+    if state.keeps_training_state(key):
+        advice += ", and remove the damaged training states with `ringrift-node artifacts remove`"
+    yield COLLAPSE.build_alert(len(collapses), text, advice, work_type="training")
+
+
+def _find_collapses_to_report(state: State, key: str) -> CollapseSeries | None:
+    """Repeated collapses are reported even while the models are sound, because each collapse rewinds the trend."""
+    row, series = state.training_lines.get(key), find_collapse_series(state, key)
+    count = series.count if series is not None else 1
+    if row is not None and row.collapse is not None:
+        return CollapseSeries(count, row.collapse)
+    return series if count > 1 else None
 
 
 def _format_config_count(count: int, singular: str, plural: str) -> str:

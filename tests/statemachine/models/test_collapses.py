@@ -14,7 +14,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3
 from statemachine.commands.models import RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import SOUND_MODELS, SUPPORTED_FEATURE_LEVEL
-from statemachine.models import line_storage
+from statemachine.models import collapses, line_storage
 from statemachine.models.gate_role import is_gate_required
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import build_pipeline_origin
@@ -294,3 +294,29 @@ def test_the_sound_model_outlasts_retention_and_the_length_limit_of_the_line(mon
     assert dict(find_expired_artifacts(cluster.state)).keys() & cluster.state.models.keys() == {digest_of("g1")}
     lose_match(cluster, "g5", ReasonCode.CLEAR_LOSS)
     assert cluster.head() == ("g2", "")
+
+
+def collapse_and_recover(cluster: LineCluster, collapsed_model: str, sound_model: str) -> None:
+    for name, code in ((collapsed_model, ReasonCode.CLEAR_LOSS), (sound_model, ReasonCode.OTHER)):
+        cluster.train(name)
+        lose_match(cluster, name, code)
+
+
+@pytest.mark.parametrize("keeps_state", [False, True])
+@pytest.mark.parametrize("ending", ["a promotion", "sound generations"])
+def test_the_alert_for_repeated_collapses_outlasts_a_sound_model(keeps_state: bool, ending: str, monkeypatch) -> None:
+    monkeypatch.setattr(collapses, "SERIES_GENERATIONS", 3)
+    cluster = train_and_play(keeps_state=keeps_state)
+    collapse_and_recover(cluster, "g1", "g2")
+    assert not has_alert(cluster)
+    collapse_and_recover(cluster, "g3", "g4")
+    cluster.train("g5")
+    assert has_alert(cluster.copy_via_snapshot())
+    assert cluster.state.training_lines[CONFIG].collapse is None
+    if ending == "a promotion":
+        cluster.promote("g5")
+    else:
+        cluster.train("g6")
+    assert not has_alert(cluster)
+    collapse_and_recover(cluster, "g7", "g8")
+    assert not has_alert(cluster)
