@@ -8,12 +8,12 @@ import sys
 import time
 from itertools import product
 
-from tests.simulation.generations.phases import WORKLOADS, run_all_phases
+from tests.simulation.generations.phases import WORKLOADS, run_all_phases, run_until_plateau
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.generations", description=__doc__)
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=["othello"])
+    parser.add_argument("--workloads", nargs="+", choices=[*WORKLOADS, "plateau"], default=["othello", "plateau"])
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--generations", type=int, default=2_000, help="the generations before the first fault")
     parser.add_argument("--scatter", type=float, default=25, help="the standard deviation of a model's Elo")
@@ -22,7 +22,11 @@ def main() -> int:
     for name, seed in product(options.workloads, options.seeds):
         print(f"== {name}, seed {seed}")
         start_s = time.process_time()
-        for figure in run_all_phases(WORKLOADS[name](), seed, options.generations, options.scatter):
+        if name == "plateau":
+            figures = run_until_plateau(seed, options.scatter)
+        else:
+            figures = run_all_phases(WORKLOADS[name](), seed, options.generations, options.scatter)
+        for figure in figures:
             failure = "" if figure.is_acceptable else f"  FAILED: expected {figure.minimum:g} to {figure.maximum:g}"
             print(f"{figure.name:60}{figure.value:8.1f}{failure}", flush=True)
             has_failed |= not figure.is_acceptable

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace as replace_workload
 from itertools import pairwise
 from typing import NamedTuple
@@ -12,6 +13,7 @@ from unittest import mock
 from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import measure_game_properties
+from ringrift_cluster.controllers.experiments.growth_rules import MATURE_GENERATION
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.openspiel_settings import choose_default_hyperparameters
 from statemachine.accounting.durations import estimate_duration
@@ -36,6 +38,8 @@ JOINING_MACHINES = ((SLOW, SLOW), (OTHER_FAST,))
 PERIOD_GENERATIONS = 50
 #: The largest part of the generations in which machines join and leave.
 CHANGING_FLEET_SHARE = 0.3
+DECLINE_ALERTS = {"regression", "collapse"}
+MAX_UNREPORTED_PLATEAU_GENERATIONS = 600
 
 
 class Figure(NamedTuple):
@@ -82,11 +86,21 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
 }
 
 
-def run_all_phases(workload: Workload, seed: int, generations: int, scatter_elo: float) -> Iterator[Figure]:
-    with mock.patch("statemachine.cluster.control.MAX_STEP_MS", MAX_STEP_S * 1_000):
+@contextmanager
+def _start_run(workload: Workload, seed: int, scatter_elo: float) -> Iterator[GenerationsSimulation]:
+    with (
+        mock.patch("statemachine.cluster.control.MAX_STEP_MS", MAX_STEP_S * 1_000),
+        # A shorter history saves CPU time, and suffices for six machines.
+        mock.patch("ringrift_cluster.controllers.evaluation.time_limits.MAX_RECENT_MATCHES", 60),
+    ):
         run = GenerationsSimulation(workload, seed, scatter_elo)
         for gpu in PERMANENT_MACHINES:
             run.add_machine(gpu)
+        yield run
+
+
+def run_all_phases(workload: Workload, seed: int, generations: int, scatter_elo: float) -> Iterator[Figure]:
+    with _start_run(workload, seed, scatter_elo) as run:
         run.run_generations(generations, until=lambda: run.elapsed_s >= HOUR_S)
         second_hour = _measure_period(run, until=lambda: run.elapsed_s >= 2 * HOUR_S)
         yield from _change_fleet(run, int(CHANGING_FLEET_SHARE * generations))
@@ -94,6 +108,22 @@ def run_all_phases(workload: Workload, seed: int, generations: int, scatter_elo:
         if workload.config.gate.promote != "always":
             yield from _lose_suddenly(run)
         yield from _decline_slowly(run)
+        yield Figure("internal errors", run.machine.internal_errors, maximum=0)
+
+
+def run_until_plateau(seed: int, scatter_elo: float) -> Iterator[Figure]:
+    """A plateau must last a quarter of its run, so a separate, young run shows a plateau at the lowest cost."""
+    with _start_run(build_growing_othello(), seed, scatter_elo) as run:
+        run.draw_elo_gain = lambda _: 10
+        run.run_generations(MATURE_GENERATION)
+        yield Figure("progress: generations with the alert not_learning", run.alert_counts["not_learning"], maximum=0)
+        yield Figure("progress: growth attempts", len(list_growth_attempts(run.state, KEY)), maximum=0)
+        run.draw_elo_gain = lambda _: 0
+        run.run_generations(MAX_UNREPORTED_PLATEAU_GENERATIONS + 1, until=lambda: run.alert_counts["not_learning"])
+        delay = run.generations - MATURE_GENERATION
+        yield Figure("plateau: generations until not_learning", delay, maximum=MAX_UNREPORTED_PLATEAU_GENERATIONS)
+        run.run_generations(1)
+        yield Figure("plateau: growth attempts", len(list_growth_attempts(run.state, KEY)), minimum=1, maximum=1)
         yield Figure("internal errors", run.machine.internal_errors, maximum=0)
 
 
@@ -194,9 +224,16 @@ def _decline_slowly(run: GenerationsSimulation) -> Iterator[Figure]:
     run.alert_counts.clear()
     first_generation = run.generations
     # Against a lucky champion, the gate can report and reverse the decline before the trend has a verdict.
-    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: run.alert_counts.keys() & {"regression", "collapse"})
+    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: run.alert_counts.keys() & DECLINE_ALERTS)
     yield Figure("slow decline: reported as a collapse", run.alert_counts["collapse"])
     yield Figure("slow decline: Elo lost until the alert", 2 * (run.generations - first_generation), maximum=99)
+    # The first collapse can end the alert `regression`, and only the second collapse starts a lasting alert.
     run.run_generations(2 * PERIOD_GENERATIONS)
+    silent_generations = 0
+    for _ in range(2 * PERIOD_GENERATIONS):
+        run.alert_counts.clear()
+        run.run_generations(1)
+        silent_generations += run.alert_counts.keys().isdisjoint(DECLINE_ALERTS)
+    yield Figure("slow decline: later generations without an alert", silent_generations, maximum=0)
     best_elo = max(truth.learned_elo for digest, truth in run.truths.items() if digest in run.state.artifacts)
     yield Figure("slow decline: Elo from the peak to the best stored model", peak_elo - best_elo, maximum=50)

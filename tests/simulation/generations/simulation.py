@@ -118,8 +118,9 @@ class GenerationsSimulation(ThroughputSimulation):
             self._other_controllers_due_s = self.elapsed_s + OTHER_CONTROLLERS_INTERVAL_S
             self._run_named_controllers(name for name in POLICIES if name not in QUEUE_CONTROLLERS + MATCH_CONTROLLERS)
         if is_due or self._ended_work_types - {"selfplay"}:
-            while self._run_named_controllers(MATCH_CONTROLLERS):
+            while self._run_named_controllers(name for name in MATCH_CONTROLLERS if name != "rating"):
                 pass
+            self._run_named_controllers(["rating"])
         is_node_idle = not all(map(self.state.index.live_jobs_of, self.names))
         if is_due or is_node_idle or self._ended_work_types:
             self._run_named_controllers(QUEUE_CONTROLLERS)
