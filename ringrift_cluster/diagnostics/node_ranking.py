@@ -13,7 +13,7 @@ from ringrift_cluster.scheduler.node_selection import (
     compute_node_sort_key,
     is_overloaded,
 )
-from ringrift_cluster.scheduler.training_placement import ReservationRequirements, compute_reservation_offer
+from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State

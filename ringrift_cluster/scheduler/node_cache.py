@@ -9,7 +9,6 @@ from itertools import islice
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
-from ringrift_cluster.scheduler import training_placement
 from ringrift_cluster.scheduler.fair_share import (
     FairShareBalance,
     RunningJobUsage,
@@ -30,7 +29,7 @@ from ringrift_cluster.scheduler.node_selection import (
     build_node_offer_calculator,
     is_overloaded,
 )
-from ringrift_cluster.scheduler.training_placement import compute_reservation_offer
+from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
@@ -61,7 +60,7 @@ class NodeCache:
         self.for_work: NodeOfferCache[NodeRequirements] = NodeOfferCache(
             build_node_offer_calculator(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
         )
-        self.for_reservations: NodeOfferCache[training_placement.ReservationRequirements] = NodeOfferCache(
+        self.for_reservations: NodeOfferCache[ReservationRequirements] = NodeOfferCache(
             compute_reservation_offer, requires_all_nodes=True
         )
         self._running_usage = RunningJobUsage()

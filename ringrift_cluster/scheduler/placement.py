@@ -38,8 +38,8 @@ from ringrift_cluster.scheduler.node_selection import (
     build_placeholder_job,
 )
 from ringrift_cluster.scheduler.queue_order import QueueHeads
+from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
 from ringrift_cluster.scheduler.training_placement import (
-    ReservationRequirements,
     find_best_reservation,
     needs_more_resources,
     reserve_resources_for_training,

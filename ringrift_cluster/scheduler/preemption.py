@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
 from ringrift_cluster.scheduler.node_cache import get_node_cache
-from ringrift_cluster.scheduler.training_placement import (
-    is_overdue,
-    is_preemptible,
-    reserve_resources_for_training,
-)
+from ringrift_cluster.scheduler.reservation_offers import is_preemptible
+from ringrift_cluster.scheduler.training_placement import is_overdue, reserve_resources_for_training
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Desired

@@ -6,17 +6,20 @@ Another node is clearly better if it is much faster, or if waiting would cost mo
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
-from ringrift_cluster.scheduler.node_selection import Allocation
+from ringrift_cluster.scheduler.node_selection import Allocation, NodeOfferCache
+from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
 from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
 from statemachine.accounting.speed_groups import find_own_group
 from statemachine.accounting.speeds import CPU_DEVICE
-from statemachine.schema.jobs import Job
+from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.work.training_nodes import find_previous_node
 
 #: A GPU is clearly stronger than another if its rating is higher by this factor.
 MIN_POWER_RATIO = 1.5
@@ -24,6 +27,61 @@ MIN_POWER_RATIO = 1.5
 MIN_SPEED_RATIO = 3
 #: The assumed speed of a download, 25 MB/s.
 DOWNLOAD_BYTES_PER_MS = 25_000
+
+
+def choose_training_node(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    demand: ReservationRequirements,
+    item: Work,
+    best: Allocation,
+) -> Allocation:
+    """Compare the `best` allocation by rated power with the nodes that were measured as faster, or have the files."""
+    config = state.config(item.spec.config)
+    if config is None:
+        return best
+    previous_node = find_previous_node(state, item.spec.config, config, demand.work_type)
+    previous = _find_allocation_on_previous_node(state, offers, demand, item, previous_node) if previous_node else None
+    nodes = offers.list_offering_nodes(demand) + ([previous.peer] if previous else [])
+    slow_nodes = find_slow_nodes(state, item, nodes)
+    is_faster = partial(is_clearly_faster, slow_nodes=slow_nodes)
+
+    def is_soon_enough(allocation: Allocation) -> bool:
+        return demand.waits or _count_jobs_to_stop(allocation) <= _count_jobs_to_stop(best)
+
+    if best.peer.peer in slow_nodes:
+        other = offers.find_best_allocation(state, demand, item, excluded=slow_nodes)
+        is_trusted = other is not None and offers.is_node_trusted(state, other.peer.peer, item)
+        if other is not None and is_trusted and is_faster(other, best) and is_soon_enough(other):
+            best = other
+    if previous is None or is_faster(best, previous) or (previous.jobs and not demand.waits):
+        return best
+    if is_faster(previous, best) or is_worth_staying(state, item, config, previous, best):
+        return previous
+    return best
+
+
+def _count_jobs_to_stop(allocation: Allocation) -> int:
+    return sum(job.desired is Desired.RUN for job in allocation.jobs)
+
+
+def _find_allocation_on_previous_node(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    demand: ReservationRequirements,
+    item: Work,
+    name: str,
+) -> Allocation | None:
+    if not offers.is_node_trusted(state, name, item):
+        return None
+    peer, jobs = offers.peers[name], offers.get_node_jobs(name)
+    offer = compute_reservation_offer(state, demand, peer, jobs)
+    if offer is None:
+        # The matches of a new model often take the node that has just trained it.
+        offer = compute_reservation_offer(state, demand._replace(awaits_matches=True), peer, jobs)
+    if offer is None:
+        return None
+    return Allocation(peer, offer.gpus, offer.jobs, f"power={-offer.cost[-1]} previous_node=true")
 
 
 def find_slow_nodes(state: State, item: Work, nodes: Iterable[Peer]) -> set[str]:
