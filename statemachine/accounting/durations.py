@@ -19,6 +19,8 @@ MAX_SAMPLES = 12
 #: The average also covers this many job durations, because machines of one device type can differ in speed, and the
 #: latest jobs may all have run on the fastest.
 AVERAGED_DURATIONS = 4
+#: The time for loading a window is estimated from fewer jobs, because the window grows.
+LOAD_SAMPLES = 3
 #: The start-up is extrapolated only from jobs whose sizes differ by at least this factor.
 MIN_SIZE_RATIO = 2
 #: The average job is less noisy than the largest, and replaces it once it is this many times as large as the small job.
@@ -57,14 +59,11 @@ class DurationEstimate(NamedTuple):
         return max(min(work_ms * self.size // self.work_ms, max_size), 1)
 
 
-def add_sample(
-    timing: Timing | None, sample: JobSample, unit: str, now_ms: int, *, is_fleet_mixed: bool = False
-) -> Timing:
+def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int) -> Timing:
     if timing is None or timing.unit != unit or _is_outdated(timing.smallest, sample):
         return Timing(unit, sample, (sample,), _add_weighted_job(WeightedJobs(), sample, 0), None, now_ms)
     recent = (*timing.recent, sample)[-MAX_SAMPLES:]
-    is_misleading = is_fleet_mixed and _would_overstate_start(timing, sample)
-    smallest = timing.smallest if is_misleading else _choose_smallest_job(timing.smallest, sample)
+    smallest = _choose_smallest_job(timing.smallest, sample)
     weighted = _add_weighted_job(timing.weighted, sample, now_ms - timing.at_ms)
     large_job = JobSample(weighted.size // weighted.count, 0, weighted.run_ms // weighted.count)
     if large_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
@@ -79,15 +78,6 @@ def add_sample(
 def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:
     """A larger job that took half as long shows that the small job ran with a cold cache, or ran an older program."""
     return sample.size > smallest.size and 2 * sample.run_ms < smallest.run_ms
-
-
-def _would_overstate_start(timing: Timing, sample: JobSample) -> bool:
-    """Return whether a job would become the small job, although it ran on a much slower machine than a recent job.
-
-    Its work would count as start-up. Jobs would lengthen to hide that time, so no later job could correct the error.
-    """
-    shortest_ms = min(recent.run_ms for recent in timing.recent)
-    return sample.size <= timing.smallest.size and sample.run_ms > 2 * shortest_ms
 
 
 def _choose_smallest_job(smallest: JobSample, sample: JobSample) -> JobSample:
@@ -123,7 +113,7 @@ def estimate_duration(timing: Timing, assumed_fixed_ms: int = 0) -> DurationEsti
 
 def estimate_load_ms(timing: Timing) -> int:
     """Return the part of a trainer's start-up in which it loads its window."""
-    return median_low(sample.load_ms or 0 for sample in timing.recent)
+    return median_low(sample.load_ms or 0 for sample in timing.recent[-LOAD_SAMPLES:])
 
 
 def measure_deviation_percent(timing: Timing, sample: JobSample) -> int:
@@ -136,6 +126,15 @@ def measure_deviation_percent(timing: Timing, sample: JobSample) -> int:
     expected_ms = min(max(sample.run_ms, min(durations_ms)), max(durations_ms))
     shorter_ms, longer_ms = sorted((expected_ms + JITTER_MS, sample.run_ms + JITTER_MS))
     return 100 * longer_ms // shorter_ms
+
+
+def measure_slowdowns_percent(timings: PipelineTimings) -> dict[str, int]:
+    """Return each speed group's time per self-play game, as a percentage of the fastest group's time."""
+    fixed_ms = get_selfplay_fixed_ms(timings)
+    estimates = {group: estimate_duration(timing, fixed_ms) for group, timing in timings.selfplay.items()}
+    game_ns = {group: max(1_000_000 * estimate.work_ms // estimate.size, 1) for group, estimate in estimates.items()}
+    fastest_ns = min(game_ns.values(), default=1)
+    return {group: 100 * group_ns // fastest_ns for group, group_ns in game_ns.items()}
 
 
 def get_selfplay_fixed_ms(timings: PipelineTimings) -> int:

@@ -15,6 +15,7 @@ from statemachine.accounting.durations import (
     estimate_load_ms,
     get_selfplay_fixed_ms,
     measure_deviation_percent,
+    measure_slowdowns_percent,
 )
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
@@ -171,11 +172,10 @@ def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Wor
     match = txn.matches.get(match_id_of_job(job))
     games = total_games(match.result.tally) if match is not None else 0
     sample = _measure_jobs([job], games)
-    timing = row.matches
-    if games and _is_measurable(job):
-        # Unlike self-play, the matches of all speed groups share one timing.
-        is_fleet_mixed = txn.cluster.supports(SPEED_GROUPS) and len(row.selfplay) > 1
-        timing = add_sample(timing, sample, GAMES, txn.now_ms, is_fleet_mixed=is_fleet_mixed)
+    timing = _update_timing(txn, row.matches, job, sample, GAMES) if games else row.matches
+    if timing is not None and txn.cluster.supports(SPEED_GROUPS) and _is_fleet_mixed(row):
+        # The matches of all speed groups share this timing, so extrapolation would compare different machines.
+        timing = replace(timing, fixed_ms=min(get_selfplay_fixed_ms(row), timing.smallest.run_ms))
     start_ms = _estimate_start_ms(row, timing)
     purpose, test = get_item_origin(work).purpose, txn.gauntlets.get(work.spec.gauntlet)
     is_first_run = purpose is Purpose.GATING and test is not None and test.spec.cap_games <= config.gate.cap_games
@@ -186,6 +186,10 @@ def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Wor
         return replace(row, matches=timing, rating_time=_charge_job(txn, row.rating_time, job, sample, start_ms, 0))
     account = _charge_job(txn, row.routine_match_time, job, sample, start_ms, 0)
     return replace(row, matches=timing, routine_match_time=account)
+
+
+def _is_fleet_mixed(row: PipelineTimings) -> bool:
+    return any(percent > MAX_DEVIATION_PERCENT for percent in measure_slowdowns_percent(row).values())
 
 
 def _update_timing(txn: Txn, timing: Timing | None, job: Job, sample: JobSample, unit: str) -> Timing | None:

@@ -77,6 +77,12 @@ class TimedPipeline:
             for node, game_ms in game_ms_by_node.items():
                 self.play(node, game_ms)
 
+    def play_match(self, node: str, games: int, duration_ms: int) -> None:
+        work = self.start("evaluation", node)
+        self.wait(duration_ms)
+        result = sm.build_pair_result("heuristic", "random", wins=games // 2)
+        self.cluster.apply_steps(sm.complete_job(work, match=result))
+
     def train(self, node: str, duration_ms: int = 2_000, **metrics: str) -> str:
         work = self.start("training", node, params={"steps": "100"})
         self.wait(duration_ms)

@@ -84,12 +84,3 @@ def test_another_unit_starts_a_new_measurement() -> None:
 )
 def test_a_clear_loss_is_three_standard_errors_below_the_score_of_the_seats(tally, is_clear_loss: bool) -> None:
     assert build_sample(tally, ()).is_clearly_below(0) is is_clear_loss
-
-
-def test_a_small_job_on_a_slow_machine_is_not_start_up_until_all_jobs_are_slow() -> None:
-    timing = None
-    for size, run_ms in [(40, 30_000), (100, 60_000), (30, 160_000), *[(500, 260_000)] * 20]:
-        timing = add_sample(timing, JobSample(size, 0, run_ms), "games", 0, is_fleet_mixed=True)
-    assert estimate_duration(timing).start_ms < 15_000
-    timing = add_sample(timing, JobSample(30, 0, 160_000), "games", 0, is_fleet_mixed=True)
-    assert timing.smallest.size == 30

@@ -68,3 +68,21 @@ def test_a_match_job_without_a_result_is_charged_but_not_timed() -> None:
     pipeline.cluster.apply_steps(complete_job(work))
     assert pipeline.timings.matches is None
     assert pipeline.timings.rating_time.machine_ms >= 2_000
+
+
+@pytest.mark.parametrize("nodes", ["ab", "ba"], ids=["small job on the fast node", "small job on the slow node"])
+def test_a_difference_in_speed_does_not_distort_the_start_up_of_matches(nodes: str) -> None:
+    pipeline = TimedPipeline(CPU_NODES)
+    game_ms = {"a": 20, "b": 200}
+    pipeline.measure_nodes(**game_ms)
+    for node, games in zip(nodes, (40, 400), strict=True):
+        pipeline.play_match(node, games, START_MS + games * game_ms[node])
+    assert pipeline.timings.matches.fixed_ms == pytest.approx(START_MS, rel=0.5)
+
+
+def test_matches_on_equally_fast_device_types_have_their_own_start_up() -> None:
+    pipeline = TimedPipeline({"a": "H100", "b": "GH200"})
+    pipeline.measure_nodes(a=20, b=22)
+    for node, games in (("a", 40), ("b", 400)):
+        pipeline.play_match(node, games, 10 * START_MS + 20 * games)
+    assert pipeline.timings.matches.fixed_ms == pytest.approx(10 * START_MS, rel=0.1)
