@@ -2,14 +2,16 @@
 
 The longest interval without progress is recorded for each successful job. If a job never reports progress, that
 interval is its whole run time. A running job is considered hung if it makes no progress for three times the median
-interval of its work type and config.
+interval of its work type and config. A job on a node that may be slower gets more time.
 """
 
 from __future__ import annotations
 
 from statistics import median_high
 
-from statemachine.accounting.durations import MAX_NODE_SLOWDOWN
+from statemachine.accounting.durations import MAX_NODE_SLOWDOWN, measure_slowdowns_percent
+from statemachine.accounting.speed_groups import find_own_group
+from statemachine.accounting.speeds import job_device_name
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import ProgressGapHistory
 from statemachine.schema.jobs import Job
@@ -62,6 +64,23 @@ def _compute_training_allowance_ms(state: State, job: Job, pace: ProgressGapHist
     return silence_ms * (HANG_FACTOR if job.peer == row.training_node else NEW_NODE_HANG_FACTOR)
 
 
+def _compute_playing_allowance_ms(state: State, job: Job, pace: ProgressGapHistory) -> int:
+    """Return how long self-play or a match may be silent on its node. The median is mostly that of the fast nodes."""
+    row = state.timings.get(job.config)
+    if row is None or not row.speed_groups:
+        return 0
+    median_ms = median_high(pace.silences_ms)
+    group = find_own_group(row, job_device_name(state, job.peer, job.gpus, job.claim), job.peer)
+    # After the fast nodes have left, only a job that may finish can correct their median.
+    if group is None or state.work[job.work].error_class == "hung":
+        return NEW_NODE_HANG_FACTOR * median_ms
+    silence_ms = median_ms * measure_slowdowns_percent(row)[group] // 100
+    if job.work_type == "selfplay":
+        # Jobs that are sized by duration take no longer on a slow node.
+        silence_ms = min(silence_ms, max(sample.run_ms for sample in row.selfplay[group].recent))
+    return HANG_FACTOR * silence_ms
+
+
 def explain_if_hung(state: State, job: Job) -> str:
     """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     if job.rank:
@@ -81,6 +100,8 @@ def explain_if_hung(state: State, job: Job) -> str:
     if pace is None or not limit or stalled_ms < limit:
         return ""
     if job.work_type == "training" and stalled_ms < _compute_training_allowance_ms(state, job, pace):
+        return ""
+    if job.work_type in ("selfplay", "evaluation") and stalled_ms < _compute_playing_allowance_ms(state, job, pace):
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"
     return (

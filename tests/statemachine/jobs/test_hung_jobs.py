@@ -6,8 +6,9 @@ from itertools import count
 
 import pytest
 
-from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import RecordHeartbeats
+from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
 from statemachine.schema.figures import ProgressGapHistory
 from statemachine.settings import Timing
@@ -25,6 +26,7 @@ from tests.support.state_machine import (
     join_node,
     start_job,
 )
+from tests.support.timed_jobs import JOB_MS, TimedPipeline
 
 KIND = f"selfplay {CONFIG}"
 numbers = count()
@@ -122,3 +124,58 @@ def test_a_claimed_job_is_judged_by_its_own_renewals():
     cluster.apply_steps(add_work("w1"), claim_work("c1", "stranger"), start_job("w1"))
     cluster.advance_time(70_000)
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
+
+
+MATCH_MS = 10_000
+
+
+def build_mixed_fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> TimedPipeline:
+    pipeline = TimedPipeline(dict.fromkeys(("fast", "slow", "new"), ""), level)
+    pipeline.cluster.apply_steps(change_setting("timing", Timing(hung_floor_ms=10_000)))
+    pipeline.measure_nodes(fast=20, slow=200)
+    for _ in range(hung_jobs.MIN_GAP_SAMPLES):
+        pipeline.play_match("fast", 10, MATCH_MS)
+    return pipeline
+
+
+def assert_hangs_after(pipeline: TimedPipeline, work: str, limit_ms: int) -> None:
+    pipeline.wait(limit_ms * 8 // 10)
+    assert not hung_jobs.explain_if_hung(pipeline.state, pipeline.cluster.job(work))
+    pipeline.wait(limit_ms * 4 // 10)
+    assert hung_jobs.explain_if_hung(pipeline.state, pipeline.cluster.job(work))
+
+
+@pytest.mark.parametrize(
+    ("level", "work_type", "node", "limit_ms"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, "evaluation", "fast", 3 * MATCH_MS),
+        (SUPPORTED_FEATURE_LEVEL, "evaluation", "slow", 30 * MATCH_MS),
+        (SUPPORTED_FEATURE_LEVEL, "evaluation", "new", 20 * MATCH_MS),
+        (SUPPORTED_FEATURE_LEVEL, "selfplay", "slow", 3 * JOB_MS),
+        (SPEED_GROUPS - 1, "evaluation", "slow", 3 * MATCH_MS),
+    ],
+)
+def test_the_limit_follows_the_speed_of_the_node(level: int, work_type: str, node: str, limit_ms: int) -> None:
+    pipeline = build_mixed_fleet(level)
+    assert_hangs_after(pipeline, pipeline.start(work_type, node), limit_ms)
+
+
+def test_selfplay_with_a_fixed_number_of_games_may_take_longer_on_a_slow_node() -> None:
+    pipeline = TimedPipeline({"fast": "", "slow": ""})
+    pipeline.cluster.apply_steps(change_setting("timing", Timing(hung_floor_ms=10_000)))
+    for node, duration_ms in [*[("fast", 10_000)] * 3, ("slow", 100_000)]:
+        work = pipeline.start("selfplay", node)
+        pipeline.wait(duration_ms)
+        assert not hung_jobs.explain_if_hung(pipeline.state, pipeline.cluster.job(work))
+        pipeline.cluster.apply_steps(complete_job(work, counts={"games": 80}))
+    assert_hangs_after(pipeline, pipeline.start("selfplay", "slow"), 300_000)
+
+
+def test_the_retry_of_a_hung_job_has_time_to_correct_an_outdated_median() -> None:
+    pipeline = build_mixed_fleet()
+    work = pipeline.start("evaluation", "fast")
+    job = pipeline.cluster.job(work)
+    pipeline.cluster.apply_steps(FailJob(job.job, job.fence, "hung", "no progress"))
+    pipeline.wait(pipeline.state.work[work].ready_at_ms - pipeline.state.now_ms)
+    pipeline.cluster.apply_steps(assign_work(work, "fast"), start_job(work))
+    assert_hangs_after(pipeline, work, 20 * MATCH_MS)
