@@ -62,6 +62,8 @@ MIN_GENERATIONS_PER_BUDGET = 20
 SHORT_JOBS_FROM_USE = 0.8
 #: A size grows if its target is larger by the first factor, and shrinks if the target is smaller by the second.
 GROWTH_FACTOR, SHRINK_FACTOR = 1.2, 1.6
+#: The steps shrink sooner, because a trainer with a tenth too many steps cannot keep up.
+STEPS_SHRINK_FACTOR = 1.05
 #: The lead exceeds the games in flight by this factor, so that a finished job has a queued successor.
 LEAD_MARGIN = 1.3
 #: Self-play continues for this many durations of training, because training also waits for a node and for its files.
@@ -133,7 +135,9 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         if _has_training_node_left(state, key):
             # The next job takes the games of the departed machines, and its node may be much slower.
             training_ms = MAX_NODE_SLOWDOWN * trainer.estimate_duration_ms(max(games_between, backlog_games))
-        games_during_training = min(fleet_rate * training_ms, trainer.largest_generation)
+        # The generations of a trainer that barely keeps up are much larger than `games_between`.
+        games_during_training = max(fleet_rate * training_ms, trainer.count_games_to_keep_up(rate_beside_training))
+        games_during_training = min(games_during_training, trainer.largest_generation)
         lead_games += max(games_during_training - games_between, 0)
         if usable_part == 1:
             # After machines have left, the games that they played must not stop the remaining machines.
@@ -144,7 +148,7 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         lead_games=_settle(current.lead_games, max(LEAD_MARGIN * lead_games, initial_games)),
         steps_percent=steps_percent,
         groups_per_job=_choose_groups_per_job(state, key, current),
-        usable_jobs=0 if usable_jobs == math.inf else _settle(current.usable_jobs, usable_jobs + 1, GROWTH_FACTOR),
+        usable_jobs=_settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
 
@@ -163,6 +167,14 @@ def _settle(current: int, target: float, shrink_factor: float = SHRINK_FACTOR) -
     if current and current / shrink_factor <= target <= current * GROWTH_FACTOR:
         return current
     return math.ceil(min(target, MAX_COUNT))
+
+
+def _settle_usable_jobs(current: int, target: float, slots: float) -> int:
+    """Return 0 if there is no limit. Even a small change applies if it decides whether training is the bottleneck."""
+    if target == math.inf:
+        return 0
+    has_bottleneck_changed = (current < slots) != (math.ceil(target) < slots)
+    return _settle(0 if has_bottleneck_changed else current, target, GROWTH_FACTOR)
 
 
 def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet, max_games: float) -> int:
@@ -231,7 +243,7 @@ def _choose_steps_percent(state: State, key: str, current: Sizes, games_per_ms: 
         return 100
     start_share = max(1 - throughput.MAX_TRAINING_WORK_SHARE, games_per_ms * trainer.start_ms / trainer.max_games)
     percent = max(100 * (1 - start_share) / (games_per_ms * trainer.game_ms), 1)
-    settled_percent = _settle(current.steps_percent, percent, GROWTH_FACTOR)
+    settled_percent = _settle(current.steps_percent, percent, STEPS_SHRINK_FACTOR)
     return min(max(settled_percent, throughput.compute_min_steps_percent(state, config, totals)), 100)
 
 

@@ -7,15 +7,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.jobs import Job
-from statemachine.settings import Limits
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.bench.goodput.simulation import KEY
 from tests.bench.goodput.workloads import Workload
 from tests.simulation.generations.simulation import FAST, SLOW, GenerationsSimulation
 from tests.simulation.scheduling.simulation import GIB
-from tests.support.state_machine import change_setting
 
 FAST_SPEED, SLOW_SPEED = 1, 0.1
 #: The GPU of a machine by its speed, for each kind of fleet.
@@ -40,9 +37,7 @@ class MixedFleet(GenerationsSimulation):
     def __init__(self, workload: Workload, kind: str, seed: int = 1) -> None:
         super().__init__(workload, seed, scatter_elo=0)
         self._gpu_names = GPU_NAMES[kind]
-        self._game_bytes = workload.game_bytes
         self.training_nodes: list[str] = []
-        self.apply(change_setting("limits", Limits(jobs_per_gpu=1)))
         if not self._gpu_names:
             self._move_stages_to_cpus()
 
@@ -82,11 +77,6 @@ class MixedFleet(GenerationsSimulation):
                 run_s = (self.state.now_ms - job.granted_at_ms) / 1_000
                 games += (job.games or 0) * run_s / (run_s + self._ends_s[job.job] - self.elapsed_s)
         return games
-
-    def _games(self, job: Job) -> CompleteJob:
-        result = super()._games(job)
-        size_bytes = result.counts["games"] * self._game_bytes
-        return replace(result, outputs=tuple(replace(file, size_bytes=size_bytes) for file in result.outputs))
 
     def _start_job(self, job: Job) -> int:
         if job.work_type == "training":

@@ -80,3 +80,28 @@ def test_generations_grow_to_hide_the_loading_of_a_large_window() -> None:
     training = fleet.state.timings[KEY].training.recent[-1]
     selfplay_s = fleet.state.config(KEY).training.games_between * fleet.costs.selfplay_game_s
     assert 100 < training.load_ms / 1_000 < 0.06 * selfplay_s
+
+
+def test_a_trainer_that_barely_keeps_up_leaves_no_machine_idle() -> None:
+    fleet = MixedFleet(build_othello(3, START_S), "gpu types")
+    fleet.add_machines(28, SLOW_SPEED)
+    fleet.run(MATURING_S)
+    measure_busy_fleet(fleet, 8_000)
+
+
+def test_a_trainer_that_falls_slightly_behind_is_the_bottleneck() -> None:
+    fleet = MixedFleet(replace(build_othello(3, START_S), max_training_games=150_000), "gpu types")
+    fleet.add_machines(24, SLOW_SPEED)
+    fleet.run(2 * MATURING_S)
+    for _ in range(4):
+        fleet.run(SETTLING_S)
+        assert fleet.find_bottleneck(KEY).kind == "training"
+
+
+def test_training_stays_on_one_of_several_equal_busy_machines() -> None:
+    fleet = MixedFleet(build_othello(3, START_S), "gpu types")
+    fleet.add_machines(6, FAST_SPEED)
+    fleet.run(MATURING_S)
+    measurement = fleet.measure(5_000)
+    assert measurement.training_jobs >= 5
+    assert measurement.training_moves == 0
