@@ -148,7 +148,7 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         lead_games=_settle(current.lead_games, max(LEAD_MARGIN * lead_games, initial_games)),
         steps_percent=steps_percent,
         groups_per_job=_choose_groups_per_job(state, key, current),
-        usable_jobs=_settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
+        usable_jobs=settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
 
@@ -169,11 +169,12 @@ def _settle(current: int, target: float, shrink_factor: float = SHRINK_FACTOR) -
     return math.ceil(min(target, MAX_COUNT))
 
 
-def _settle_usable_jobs(current: int, target: float, slots: float) -> int:
-    """Return 0 if there is no limit. Even a small change applies if it decides whether training is the bottleneck."""
+def settle_usable_jobs(current: int, target: float, slots: float) -> int:
+    """Return 0 if there is no limit. A change of two jobs applies if it decides whether training is the bottleneck."""
     if target == math.inf:
         return 0
-    has_bottleneck_changed = (current < slots) != (math.ceil(target) < slots)
+    jobs = math.ceil(target)
+    has_bottleneck_changed = (current < slots) != (jobs < slots) and abs(jobs - current) > 1
     return _settle(0 if has_bottleneck_changed else current, target, GROWTH_FACTOR)
 
 
