@@ -32,8 +32,9 @@ def suggest_game_files_to_remove(state: State, failed: Work) -> str:
     evidence = "the error mentions"
     if not 0 < len(suspects) <= MAX_LISTED_FILES:
         since = _get_last_training_sequence_number(state, key)
-        suspects = [artifact for artifact in games.values() if not artifact.job and artifact.seq > since]
-        evidence = "no training job has succeeded since the import of"
+        # A large import takes several generations, so its queued files can be older than the last success.
+        suspects = [file for file in games.values() if file.awaits_training or (not file.job and file.seq > since)]
+        evidence = "no training job has succeeded with the import of"
     if not suspects:
         return ""
     shown = suspects[:MAX_LISTED_FILES]

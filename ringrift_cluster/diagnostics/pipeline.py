@@ -18,6 +18,7 @@ from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_replacement
+from statemachine.accounting.program_limits import get_program_limits
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
 from statemachine.jobs import input_waits
@@ -46,6 +47,20 @@ def find_stage_obstacle(state: State, key: str, stage: str) -> StageObstacle:
         # This advice reads the whole training window, which is too slow for every run of the controller.
         return replace(decision, remedy=suggest_game_files_to_remove(state, item) or decision.remedy)
     return decision
+
+
+def describe_automatic_retry(state: State, item: Work) -> str:
+    """Return a message suffix that says how the pipeline continues after its latest failed item of a stage."""
+    key, stage = item.spec.config, item.spec.work_type
+    newest_failure = next(reversed(state.index.failed.get((stage, key), ())), None)
+    if not newest_failure or newest_failure[1] != item.work or not is_pipeline_item(item) or not state.config(key):
+        return ""
+    obstacle = find_stage_obstacle(state, key, stage)
+    if obstacle.work == item.work:
+        return f"; {replace(obstacle, error='').sentence}"
+    if get_program_limits(state, key).failed_work == item.work:
+        return f"; the pipeline retries automatically ({obstacle.cause})"
+    return ""
 
 
 def _ask_controller(state: State, key: str, stage: str) -> Decision:

@@ -32,7 +32,7 @@ from ringrift_cluster.diagnostics.node_survey import (
     list_active_jobs_on_node,
     sample_evenly,
 )
-from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector, describe_automatic_retry
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
 from ringrift_cluster.diagnostics.unreachable_jobs import describe_replaced_job, describe_wait_for_unreachable_node
 from ringrift_cluster.diagnostics.waiting_tests import explain_tests_that_avoid_node
@@ -112,7 +112,8 @@ class SchedulingExplainer:
             explanation = self._explain_pending_item(item)
             return replace(explanation, sentence=explanation.sentence + describe_replaced_job(self._state, item))
         if item.status not in LIVE_WORK:
-            return Why(item.status, item.reason or f"it is {item.status}")
+            reason = item.reason or f"it is {item.status}"
+            return Why(item.status, reason + describe_automatic_retry(self._state, item))
         job = self._state.jobs[item.job]
         if job.gang:
             message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"

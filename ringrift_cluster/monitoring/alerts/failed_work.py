@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.commands.origins import Purpose
@@ -82,6 +83,8 @@ def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
     subject = f"{spec.config}: {spec.work_type}" if spec.config else spec.work_type
     headline = f"{subject} failed" if count == 1 else f"{subject} failed in {count} work items"
     details = f": {summarize_item_error(state, item)}; {format_next_commands(item)}"
+    if has_purpose(item, Purpose.TRAINING) and (advice := suggest_game_files_to_remove(state, item)):
+        details += f"; {advice}"
     if state.cluster.supports(CLEARED_FAILURES):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
         details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"

@@ -7,10 +7,13 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
-from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
+from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
 from statemachine.commands.models import PromoteModel
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
-from statemachine.types import Evidence
+from statemachine.types import Evidence, Input
+from tests.statemachine.jobs.test_size_results import SizedCluster
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -69,3 +72,23 @@ def test_the_bad_file_is_named_and_training_continues_at_once_without_it(stage: 
     reader = queue_training(cluster.state)[0]
     games = [file.digest for file in reader.inputs if file.name != "init"]
     assert games == [digest_of(name) for name in FILES if name != bad]
+
+
+def test_the_alert_names_a_queued_import_that_is_older_than_the_last_model() -> None:
+    cluster, digest = SizedCluster(), digest_of("imported")
+    cluster.apply_steps(QueueGames(digest, 9, CONFIG, "a", 10))
+    cluster.succeed(100)
+    cluster.fail_item(add_work("reader", "training", inputs=(Input("games-0000.npz", digest),)), "ab", "user")
+    (alert,) = find_failed_work_alerts(cluster.state)
+    assert f"games remove {CONFIG} {digest[:12]}" in alert.sentence
+
+
+def test_the_explanation_of_a_failed_item_includes_the_automatic_retry() -> None:
+    cluster = stuck("training", "unexpected end of file")
+    obstacle = PipelineInspector(cluster.state).explain_idle_stage(CONFIG, "training")
+    item = cluster.state.work[obstacle.work]
+    assert obstacle.cause in SchedulingExplainer(cluster.state).explain_item(item).sentence
+    cluster.apply_steps(RemoveArtifacts("", (digest_of("imported"),)))
+    (retry,) = queue_training(cluster.state)
+    cluster.apply_steps(retry)
+    assert retry.work in SchedulingExplainer(cluster.state).explain_item(item).sentence
