@@ -338,6 +338,8 @@ SECOND_COPIES_ON_FOLLOWERS = 7
 JOB_REPLACEMENT = 7
 #: The state records the sizes with which a config's programs work and fail, and the capacity of its trainer.
 PROGRAM_LIMITS = 7
+#: Games keep waiting for the pipeline after a user's training item, and after the removal of an import that was read.
+EXACT_WAITING_GAMES = 7
 #: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
 DISCONNECTED_VOTERS = 7
 #: Nodes of one device type that differ in speed are timed separately, and the timings of departed nodes are deleted.

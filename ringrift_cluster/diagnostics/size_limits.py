@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -26,4 +27,10 @@ def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str
         if limit := find_size_limit(state, key, size):
             failure = _FAILURES.get(limit.error_class, "failed")
             texts[path] = f"at most {limit.size:,} {unit}, because {limit.work} {failure} with {limit.failed_size:,}"
+    omissions = list_omissions(state, key)
+    oldest_file = next(iter(state.index.games.get(key, ())), None)
+    if omissions and oldest_file and oldest_file[0] <= omissions[-1].last_seq:
+        games = "the new games" if omissions[-1].after_seq else "all games"
+        text = f"without {games} with which {omissions[-1].work} failed"
+        texts[WINDOW_PATH] = "; ".join(filter(None, (texts.get(WINDOW_PATH), text)))
     return texts

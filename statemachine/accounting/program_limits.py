@@ -25,7 +25,14 @@ def get_program_limits(state: State, key: str) -> ProgramLimits:
     if branch is None:
         return _NO_LIMITS
     parent = get_program_limits(state, branch.spec.parent)
-    return ProgramLimits(parent.sizes, parent.memory, parent.peak_window_games, parent.peak_at_ms)
+    return ProgramLimits(
+        parent.sizes,
+        parent.memory,
+        parent.peak_window_games,
+        parent.peak_at_ms,
+        trained_seq=parent.trained_seq,
+        omitted_games=parent.omitted_games,
+    )
 
 
 def is_size_automatic(state: State, key: str, size: str) -> bool:
@@ -40,12 +47,12 @@ def is_size_automatic(state: State, key: str, size: str) -> bool:
 
 def get_size_history(state: State, key: str, size: str) -> SizeHistory:
     """Return the results with a size, without the failures of an earlier program."""
-    program = _compute_program_checksum(state, key, size)
+    program = compute_program_checksum(state, key, size)
     history = get_program_limits(state, key).sizes.get(size) or SizeHistory(program)
     return history if history.program == program else SizeHistory(program, history.working_size)
 
 
-def _compute_program_checksum(state: State, key: str, size: str) -> int:
+def compute_program_checksum(state: State, key: str, size: str) -> int:
     """Hash plain values, because the encoding of a struct changes when a release adds a field."""
     config = state.stored_configs[key]
     work_types = {

@@ -7,11 +7,12 @@ from collections.abc import Iterator, Set
 
 from msgspec.structs import replace
 
-from statemachine.accounting import usage
+from statemachine.accounting import omitted_games, usage
 from statemachine.artifacts import needs
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import EXACT_WAITING_GAMES
 from statemachine.origins import is_stage_of_training
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import OPEN_WORK, Work
@@ -46,7 +47,11 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
         )
         txn.artifacts.delete(row.digest)
         txn.emit("ArtifactForgotten", row.digest, reason=cmd.reason)
-        _subtract_imported_games(txn, row)
+    # Oldest first, because the index still contains the removed files.
+    for row in sorted(rows, key=lambda row: row.seq):
+        if row.kind == "games":
+            _subtract_imported_games(txn, row)
+            omitted_games.cancel_suspicion(txn, row.config)
     for item in affected:
         work_queue.cancel_work_item(txn, CancelWork(item.work, "a file that this training reads was removed"))
     return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}
@@ -77,8 +82,19 @@ def _subtract_imported_games(txn: Txn, row: Artifact) -> None:
 
     A branch's total is not changed, because the other members of its population have also counted those games.
     """
-    imported = row.counts.get("games", 0) if row.kind == "games" and not row.job else 0
+    imported = 0 if row.job else row.counts.get("games", 0)
     if imported and row.config not in txn.branches.rows:
         totals = usage.config_totals(txn, row.config)
         games = max(totals.games - imported, 0)
-        txn.totals.put(row.config, replace(totals, games=games, games_at_training=min(totals.games_at_training, games)))
+        trained_games = totals.games_at_training
+        if txn.cluster.supports(EXACT_WAITING_GAMES) and _was_import_read(txn.state, row, totals.untrained_game_count):
+            trained_games = max(trained_games - imported, 0)
+        txn.totals.put(row.config, replace(totals, games=games, games_at_training=min(trained_games, games)))
+
+
+def _was_import_read(state: State, file: Artifact, waiting_games: int) -> bool:
+    """Only a queued import records whether training has read it. Of the other games, the newest are waiting."""
+    if file.awaits_training is not None:
+        return not file.awaits_training
+    newer_games = sum(games for seq, _, _, games, _, _ in state.index.games.get(file.config, ()) if seq > file.seq)
+    return waiting_games < newer_games + file.counts["games"]

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from msgspec.structs import replace
 
-from statemachine.accounting import program_limits, size_history
+from statemachine.accounting import omitted_games, program_limits, size_history
 from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import PROGRAM_LIMITS
 from statemachine.origins import get_item_origin, has_purpose
-from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits, SizeHistory, SizeLimit
+from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits, SizeHistory
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -21,13 +22,12 @@ from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.work import chains
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.gang_members import iter_gang_pools_of_node
 
 #: A smaller job can avoid these errors even if its size has worked before, for example after games have lengthened.
 RESOURCE_ERRORS = frozenset({"oom", "timeout"})
 #: After this many failed generations, no other node is expected to take the stage.
 MAX_FAILURES_ON_ONE_NODE = 3
-#: After these numbers of failed generations, self-play supplies one more generation.
-FRESH_GAMES_AFTER_FAILURES = (3, 12, 48, 192, 768)
 #: The peak window falls by the elapsed part of this time, which about halves it in a day.
 PEAK_DECAY_MS = 36 * 3_600_000
 #: The most time that counts for one training job, so that the first job after a pause has no special weight.
@@ -69,7 +69,8 @@ def _add_completed_stage(state: State, limits: ProgramLimits, work: Work, job: J
         )
     if chains.has_later_stage(state, work):
         return limits
-    return replace(limits, failed_generations=0, failed_work="", games_without_model=0, fresh_games_until=0)
+    limits = omitted_games.settle_suspicion(state, limits, work)
+    return replace(limits, failed_generations=0, failed_work="", games_without_model=0)
 
 
 def _measure_memory(limits: ProgramLimits, job: Job, window_games: int) -> MemoryCapacity | None:
@@ -102,31 +103,10 @@ def record_failure(txn: Txn, job: Job, error_class: str, *, is_program_error: bo
         limits = replace(limits, peak_window_games=sizes.get(WINDOW_GAMES, 0))
     is_stuck = is_training and limits.failed_generations >= MAX_FAILURES_ON_ONE_NODE
     histories = _add_failure(state, work, job, error_class, sizes, is_stuck=is_stuck) if sizes else {}
+    has_lowered_size = any(history.limit and history.limit.work == work.work for history in histories.values())
+    if is_training and work.status is WorkStatus.FAILED and not has_lowered_size:
+        limits = omitted_games.advance_suspicion(state, limits, work)
     _store_limits(txn, key, limits, histories)
-    if is_training and work.status is WorkStatus.FAILED and error_class not in RESOURCE_ERRORS:
-        _plan_attempt_with_fresh_games(txn, job, error_class, sizes.get(WINDOW_GAMES, 0))
-
-
-def _plan_attempt_with_fresh_games(txn: Txn, job: Job, error_class: str, window_games: int) -> None:
-    """Get past a games file or a training state that makes a stage fail, which waiting self-play would never replace.
-
-    One failure requests the games. The first failure after their arrival limits the window to them. If that attempt
-    fails too, the older games were not the cause, and the limit ends.
-    """
-    state, key = txn.state, job.config
-    limits, config = program_limits.get_program_limits(state, key), state.configs()[key]
-    history = program_limits.get_size_history(state, key, WINDOW_GAMES)
-    played_games, generation_games = (txn.totals.get(key) or Totals(key)).games, config.training.games_between
-    if history.limit and history.limit.excludes_old_games:
-        history = replace(history, limit=None)
-    if limits.failed_generations in FRESH_GAMES_AFTER_FAILURES and config.training.is_automatic("ahead_games"):
-        limits = replace(limits, fresh_games_until=played_games + generation_games)
-    elif 0 < limits.fresh_games_until <= played_games:
-        limits = replace(limits, fresh_games_until=0)
-        if window_games > generation_games:
-            limit = SizeLimit(generation_games, window_games, job.work, error_class, 0, excludes_old_games=True)
-            history = replace(history, limit=limit)
-    _store_limits(txn, key, limits, {WINDOW_GAMES: history})
 
 
 def _add_failure(
@@ -156,13 +136,19 @@ def _add_failure(
 
 
 def _is_program_at_fault(state: State, work: Work, job: Job) -> bool:
-    """Return whether an item has failed on two nodes, or keeps failing on the only node that can run the item."""
+    """Return whether an item has failed on two nodes, or keeps failing on a node without which the item cannot run."""
     if len(set(work.failed_on)) > 1:
         return True
     if len(work.failed_on) < 2 and work.status is not WorkStatus.FAILED:
         return False
     other_nodes = (peer for peer in state.peers.values() if peer.peer != job.peer and peer.status is PeerStatus.ALIVE)
-    return all(find_placement_obstacle(peer, job.work_type, job.needs, (), state.limits) for peer in other_nodes)
+    suitable_nodes = [
+        peer for peer in other_nodes if not find_placement_obstacle(peer, job.work_type, job.needs, (), state.limits)
+    ]
+    if not job.gang:
+        return not suitable_nodes
+    pool_sizes = Counter(pool for peer in suitable_nodes for pool, _ in iter_gang_pools_of_node(peer, job.needs))
+    return max(pool_sizes.values(), default=0) < job.needs.nodes
 
 
 def _get_initial_size(config: GameConfig, name: str) -> int:

@@ -17,8 +17,6 @@ class SizeLimit(Struct, frozen=True, gc=False):
     raise_at_ms: int
     #: Whether a job has succeeded since the failure.
     has_worked: bool = False
-    #: Whether the limit excludes older games, which may be the cause of the failure.
-    excludes_old_games: bool = False
 
 
 class SizeHistory(Struct, frozen=True, gc=False):
@@ -45,6 +43,17 @@ class MemoryCapacity(Struct, frozen=True, gc=False):
     process_bytes: int
 
 
+class OmittedGames(Struct, frozen=True, gc=False):
+    """The games files in a range of sequence numbers, which training omits because a stage has failed with them."""
+
+    after_seq: int
+    last_seq: int
+    #: The work item that failed.
+    work: str
+    #: The checksum of the program that failed, as in `SizeHistory`.
+    program: int
+
+
 class ProgramLimits(Struct, frozen=True, gc=False):
     """The limits and the failures of the programs of one config or branch."""
 
@@ -62,3 +71,10 @@ class ProgramLimits(Struct, frozen=True, gc=False):
     games_without_model: int = 0
     #: The total of games up to which self-play continues despite the failures, for an attempt with fresh games, or 0.
     fresh_games_until: int = 0
+    #: The number of such fresh generations since the last model.
+    fresh_generations: int = 0
+    #: The sequence number of the item that produced the last model. No model has learned from newer files.
+    trained_seq: int = 0
+    #: The games that the next attempt omits, and the games whose omission has ended earlier failures.
+    suspected_games: OmittedGames | None = None
+    omitted_games: tuple[OmittedGames, ...] = ()

@@ -9,6 +9,7 @@ from itertools import dropwhile
 from msgspec.structs import replace
 
 from statemachine.accounting import usage
+from statemachine.accounting.omitted_games import is_omitted, list_omissions
 from statemachine.indexes.artifacts import GamesEntry
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
@@ -55,12 +56,13 @@ def select_training_window(
     total = 0
     # Cache availability by holder set, because thousands of files share a few sets of holders.
     usable_by_holders: dict[str, bool] = {}
-    for _, digest, _, count, _, holders in trainable_game_files(state, config):
+    omissions = list_omissions(state, config)
+    for seq, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
             usable_by_holders[holders] = not (only_available and lacks_reliable_copy(state, digest))
         if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
             continue
-        if 0 < max_games < count:
+        if 0 < max_games < count or (omissions and is_omitted(omissions, seq)):
             continue
         if 0 < max_games < total + count:
             break

@@ -98,9 +98,8 @@ def count_games_to_retain(state: State, key: str, config: GameConfig, totals: To
         games += max(unread_games, 0)
     if not training.is_automatic("window_games"):
         return games
-    # The lead shrinks with the fleet. Before the first training job, the unread games can be an import of any size.
-    games = max(games, unread_games) if totals.training_jobs else games
-    return max(games, count_games_of_largest_generation(config))
+    # The lead shrinks with the fleet, so more games than the largest generation can be waiting.
+    return max(games, unread_games, count_games_of_largest_generation(config))
 
 
 def compute_window_size_in_games(rules: Training, games: int) -> int:

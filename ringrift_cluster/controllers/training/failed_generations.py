@@ -11,12 +11,15 @@ from ringrift_cluster.controllers.work_items import compute_retry_time_ms, have_
 from ringrift_cluster.scheduler.selfplay_failures import MAX_BACKOFF_MS, MAX_REASON, MIN_BACKOFF_MS
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit, get_program_limits
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
-from statemachine.commands.work import RetryWork
+from statemachine.commands import Command
+from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.models.rejections import was_skipped
+from statemachine.reasons import add_reason_code
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.types import ReasonCode
 from statemachine.work import chains
 from statemachine.work.manual_retries import explain_why_item_is_obsolete
 
@@ -68,9 +71,27 @@ def plan_export_retry(state: State, key: str) -> Decision:
 def has_lowered_size(state: State, training: Work) -> bool:
     """Return whether the failure of a training item, or of a stage before it, has made the next item smaller."""
     items = list_training_and_preprocessing_items(state, training)
-    failed_names = {item.work for item in items if item.status is WorkStatus.FAILED}
-    limits = (find_size_limit(state, training.spec.config, size) for size in (WINDOW_GAMES, STEPS))
-    return any(limit is not None and limit.work in failed_names for limit in limits)
+    return any(item.status is WorkStatus.FAILED and _has_caused_limit(state, item) for item in items)
+
+
+def cancel_oversized_training(state: State, training: Work) -> list[Command]:
+    """Cancel the remaining attempts of an item whose failures have lowered a size, because the item keeps its size.
+
+    An item continues if an operator has retried it, or if it has a checkpoint from which it may still finish.
+    """
+    items = list_training_and_preprocessing_items(state, training)
+    pending_items = [item for item in items if item.status is WorkStatus.PENDING]
+    for item in pending_items:
+        if _has_caused_limit(state, item) and not item.grants_before and not item.checkpoints:
+            reason = f"a smaller item replaces {item.work}, which has failed: {item.reason}"[:256]
+            cancellations = (CancelWork(link.work, reason) for link in pending_items)
+            return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
+    return []
+
+
+def _has_caused_limit(state: State, item: Work) -> bool:
+    limits = (find_size_limit(state, item.spec.config, size) for size in (WINDOW_GAMES, STEPS))
+    return any(limit is not None and limit.work == item.work for limit in limits)
 
 
 def find_delay_after_refused_models(state: State, key: str, config: GameConfig) -> StageObstacle | None:

@@ -12,11 +12,13 @@ from itertools import dropwhile
 from msgspec.structs import replace
 
 from statemachine import queries
+from statemachine.accounting.omitted_games import is_omitted, list_omissions
 from statemachine.accounting.program_limits import WINDOW_GAMES, apply_size_limit, find_size_limit
 from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Totals
+from statemachine.schema.program_limits import OmittedGames
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.availability import lacks_reliable_copy
@@ -85,10 +87,11 @@ def plan_import_generation(state: State, key: str, config: GameConfig, totals: T
         return None
     files, window_games = list(queued_files), count_window_games(state, key, config, totals)
     limit = find_size_limit(state, key, WINDOW_GAMES)
+    omissions = list_omissions(state, key)
     for _, digest, _, count, _, _ in dropwhile(lambda entry: entry[0] > last_seq, trainable_game_files(state, key)):
         if games >= window_games or len(files) == MAX_FILES or (limit and games + count > limit.size):
             break
-        if _is_usable(state, digest) and not state.artifacts[digest].awaits_training:
+        if _is_usable(state, digest, omissions) and not state.artifacts[digest].awaits_training:
             files.append(state.artifacts[digest])
             games += count
     return ImportGeneration(sorted(files, key=lambda file: file.seq), totals)
@@ -109,14 +112,17 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
             break
         remaining_games -= count / SELFPLAY_GAMES_PER_IMPORTED_GAME
     files = {file.digest: file for file in window}
+    omissions = list_omissions(state, key)
     for _, digest in reversed(imports):
         if remaining_games <= 0 or len(files) >= MAX_FILES:
             break
-        if _is_usable(state, digest):
+        if _is_usable(state, digest, omissions):
             files[digest] = state.artifacts[digest]
             remaining_games -= files[digest].counts["games"]
     return sorted(files.values(), key=lambda file: file.seq)
 
 
-def _is_usable(state: State, digest: str) -> bool:
+def _is_usable(state: State, digest: str, omissions: list[OmittedGames]) -> bool:
+    if is_omitted(omissions, state.artifacts[digest].seq):
+        return False
     return not lacks_reliable_copy(state, digest) and not is_from_collapsed_model(state, digest)

@@ -47,13 +47,13 @@ def compute_selfplay_job_limit(
     if not ahead_games:
         return math.inf
     waiting_games = count_games_waiting_for_training(state, key, config)
+    fresh_games = get_program_limits(state, key).fresh_games_until - (state.totals.get(key) or Totals(key)).games
+    if fresh_games > 0:
+        return math.ceil(fresh_games / games_per_job)
     if not select_training_window(state, key, 1, only_available=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         waiting_games = 0
     elif failure := find_training_failure(state, key, config):
-        fresh_games = get_program_limits(state, key).fresh_games_until - state.totals[key].games
-        if fresh_games > 0:
-            return math.ceil(fresh_games / games_per_job)
         # The next attempt needs one generation, and further games might never be read.
         waiting_games = (totals_with_shared_games(state, key) or Totals(key)).untrained_game_count
         if config.training.is_automatic("ahead_games"):

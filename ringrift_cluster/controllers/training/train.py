@@ -52,6 +52,7 @@ from ringrift_cluster.controllers.work_items import (
     was_chain_cancelled_for_lost_input,
 )
 from statemachine import generated_ids
+from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit, get_program_limits
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
@@ -163,6 +164,7 @@ def repair_unfinished_training(state: State, config: GameConfig, item: Work) -> 
     return (
         _cancel_training_if_blocked(state, item)
         or _cancel_training_if_outdated(state, item)
+        or failed_generations.cancel_oversized_training(state, item)
         or _build_missing_post_training_items(state, config, item)
     )
 
@@ -254,6 +256,8 @@ def _count_games_to_repeat(state: State, key: str, config: GameConfig) -> int:
 
 def _count_max_new_games(state: State, key: str, config: GameConfig) -> float:
     """Steps for games that the trainer cannot read would lengthen the job, and so enlarge the next generation."""
+    if get_program_limits(state, key).suspected_games in list_omissions(state, key):
+        return config.training.games_between
     if not config.training.is_independent:
         return math.inf
     games = count_trainable_games(state, key, config, config.training.steps_per_thousand_games / 1_000)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from statemachine.accounting.program_limits import find_size_limit
+from statemachine.commands.artifacts import AddGames
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
@@ -168,19 +169,41 @@ def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> N
         assert capacity <= fleet.state.derivations[digest].window.games < 1.6 * capacity
 
 
-def test_training_gets_past_a_games_file_that_crashes_the_trainer() -> None:
+@pytest.mark.parametrize(
+    ("settings", "bad_file", "error_class"),
+    [
+        ({}, "new", "user"),
+        ({"fixed_sizes": ("window_games",)}, "imported", "oom"),
+        ({"fixed_sizes": ("window_games",)}, "new", "timeout"),
+        ({"pacing": "lockstep"}, "new", "user"),
+        ({"pacing": "lockstep"}, "old", "user"),
+    ],
+)
+def test_training_gets_past_a_games_file_that_crashes_the_trainer(settings, bad_file: str, error_class: str) -> None:
     config = build_learner_config()
-    fleet = FailingFleet(replace(config, training=replace(config.training, window_games=8_000)))
+    fleet = FailingFleet(replace(config, training=replace(config.training, window_games=8_000, **settings)))
     state = fleet.state
-    fleet.run(HOUR_S / 2)
-    _, bad_digest, *_ = max(state.index.games[KEY])
+    fleet.run(HOUR_S / 4)
+    fleet.train_models(1)
+    games = state.totals[KEY].games
+    fleet.run_until(lambda: state.totals[KEY].games > games)
+    if bad_file == "imported":
+        fleet.apply(AddGames(digest_of("imported"), 9, KEY, min(state.peers), 100, "old.db"))
+    _, bad_digest, *_ = min(state.index.games[KEY]) if bad_file == "old" else max(state.index.games[KEY])
     fleet.fails = lambda job: job.work_type == "training" and bad_digest in state.work[job.work].reads
-    fleet.train_models(5)
-    assert any(item.status == "failed" for item in state.work.values())
+    fleet.error_class = error_class
+    fleet.train_models(6)
+    failed_items = [item.work for item in state.work.values() if item.status is WorkStatus.FAILED]
+    assert any(job.error_class == error_class for job in state.jobs.values())
+    assert len(failed_items) <= 5
+    if settings:  # The limit of an automatic window can pass the file before any games are omitted.
+        assert any(name in str(describe_size_limits(state, KEY, state.config(KEY))) for name in failed_items)
+    assert fleet.refused == []
 
 
-def test_training_gets_past_states_that_cannot_be_exported() -> None:
-    fleet = FailingFleet(build_chained_config(), keeps_state=True)
+@pytest.mark.parametrize("pacing", ["independent", "lockstep"])
+def test_training_gets_past_states_that_cannot_be_exported(pacing: str) -> None:
+    fleet = FailingFleet(build_chained_config(pacing), keeps_state=True)
     state = fleet.state
     fleet.run(HOUR_S / 2)
     fleet.train_models(1)

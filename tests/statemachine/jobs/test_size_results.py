@@ -37,6 +37,7 @@ from statemachine.work.window_size import (
     count_window_games,
     find_memory_capacity,
 )
+from tests.support.gangs import assign_gang, join_gang_node, start_gang
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
@@ -46,6 +47,7 @@ from tests.support.state_machine import (
     complete_job,
     define_template,
     digest_of,
+    fail_job,
     games_file,
     join_node,
     model_file,
@@ -141,15 +143,32 @@ def test_a_size_is_limited_only_if_the_program_is_at_fault(other_nodes, failures
     assert cluster.get_limit() == limit
 
 
-@pytest.mark.parametrize(("games", "trial_limit"), [(1_000, 100), (100, None)])
-def test_one_attempt_reads_only_fresh_games_after_repeated_failures(games: int, trial_limit: int | None) -> None:
+@pytest.mark.parametrize(("gang_nodes", "limit"), [("xy", 1_000), ("xyz", None)])
+def test_a_gang_that_cannot_avoid_the_failing_node_limits_a_size(gang_nodes: str, limit: int | None) -> None:
     cluster = SizedCluster()
-    cluster.succeed(games)
-    limits = []
-    for _ in range(6):
-        cluster.fail(cluster.get_limit() or games)
-        limits.append(cluster.get_limit())
-    assert limits == [None, None, None, trial_limit, None, None]
+    cluster.apply_steps(*map(join_gang_node, gang_nodes))
+    cluster.succeed(1_000)
+    name = cluster.queue_for_pipeline(replace(cluster.build_training(2_000), needs=Needs(nodes=2), max_attempts=1))
+    cluster.apply_steps(assign_gang(name, "x", "y"))
+    for job, error_class in zip(start_gang(cluster, name), ("oom", "stopped"), strict=True):
+        cluster.apply_steps(FailJob(job.job, job.fence, error_class, "the program has ended"))
+    assert cluster.get_limit() == limit
+
+
+def test_a_smaller_item_replaces_the_last_attempt_of_a_training_item() -> None:
+    cluster = SizedCluster()
+    cluster.succeed(100)
+    cluster.add_games(100)
+    (item,) = queue_training(cluster.state)
+    cluster.apply_steps(item)
+    for node in "ab":
+        assert queue_training(cluster.state) == []
+        cluster.advance_time(100)
+        cluster.apply_steps(assign_work(item.work, node), fail_job(item.work))
+    cluster.apply_steps(*queue_training(cluster.state))
+    (next_item,) = queue_training(cluster.state)
+    assert cluster.state.work[item.work].status == "cancelled"
+    assert len(next_item.inputs) < len(item.inputs)
 
 
 def test_a_limited_window_also_limits_generations_jobs_and_new_branches() -> None:
@@ -284,10 +303,12 @@ def test_unread_games_are_retained_unless_self_play_has_no_limit() -> None:
     assert cluster.count_retained(totals) == 3 * 1_000
 
 
-def test_games_that_wait_for_a_blocked_trainer_are_retained_beyond_the_lead() -> None:
+@pytest.mark.parametrize("training_jobs", [0, 1])
+def test_games_that_wait_for_a_blocked_trainer_are_retained_beyond_the_lead(training_jobs: int) -> None:
     cluster = SizedCluster()
     cluster.configure(window_growth_percent=0)
-    assert cluster.count_retained(Totals(CONFIG, games=9_000, training_jobs=1, games_at_training=1_000)) == 8_000
+    totals = Totals(CONFIG, games=9_000, training_jobs=training_jobs, games_at_training=1_000)
+    assert cluster.count_retained(totals) == 8_000
 
 
 def test_the_window_follows_the_memory_in_both_directions_but_no_single_report() -> None:

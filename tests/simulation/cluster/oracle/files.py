@@ -168,8 +168,8 @@ class FileOracle:
             yield state.index.champions.get(key, ""), f"the champion of {key}"
             yield from ((digest, f"in the training window of {key}") for digest in self._list_window(key))
             yield from self._learning.iter_needed_models(key)
-            if config.training.is_automatic("window_games") and key in state.totals and state.totals[key].training_jobs:
-                unread_files = self._unread_games.iter_unread_files(key)
+            if config.training.is_automatic("window_games"):
+                unread_files = self._unread_games.iter_files_of_next_window(key)
                 yield from ((file.digest, f"waiting for the trainer of {key}") for file in unread_files)
         yield from ((digest, "an import that training has not read") for digest in self._unread_imports)
         yield from ((model.digest, "a pinned model") for model in state.models.values() if model.kept)

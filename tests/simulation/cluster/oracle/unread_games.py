@@ -16,13 +16,15 @@ from statemachine.work import chains
 from statemachine.work.availability import lacks_reliable_copy
 from statemachine.work.window import has_collapsed
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.programs import PACK, is_from_user
+from tests.simulation.cluster.programs import BREAKABLE_STAGES, PACK, is_from_user
 from tests.simulation.cluster.world import World
 
 #: The most unread games, in multiples of `ahead_games`: a generation in training, and the lead over that generation.
 MAX_LEADS = 2
 #: The documented number of failures after training at which self-play stops.
 MAX_FAILED_EXPORTS = 2
+#: The documented numbers of failures after which self-play exceeds even a fixed `ahead_games` by one generation.
+FRESH_GAMES_AFTER_FAILURES = (3, 12, 48, 192)
 
 
 class UnreadFile(NamedTuple):
@@ -43,14 +45,22 @@ class UnreadGamesOracle:
         #: Each config's `ahead_games`. Once exports keep failing, the unread games must not raise their own limit.
         self._leads: dict[str, int] = {}
         self._imports: dict[str, AddGames | QueueGames] = {}
+        self._failed_generations: Counter[str] = Counter()
+        #: The sequence number of each config's latest branch promotion.
+        self._promotion_seqs: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
 
     def observe_restore(self) -> None:
         self._files.clear()
         self._games_awaiting_export.clear()
         self._failed_exports.clear()
+        self._promotion_seqs.clear()
 
-    def iter_unread_files(self, key: str) -> Iterator[UnreadFile]:
+    def iter_files_of_next_window(self, key: str) -> Iterator[UnreadFile]:
+        """The games of a promoted branch join the parent's window, and displace the parent's older games."""
+        return (file for file in self._iter_unread_files(key) if file.seq > self._promotion_seqs.get(key, 0))
+
+    def _iter_unread_files(self, key: str) -> Iterator[UnreadFile]:
         return (file for file in self._files[key] if not has_collapsed(self._world.state, file.model))
 
     def _observe_command(self, command: Command) -> None:
@@ -58,27 +68,28 @@ class UnreadGamesOracle:
         match command:
             case CompleteJob(job=name):
                 self._observe_result(name)
-            case FailJob(job=name) if state.jobs[name].work_type == PACK:
+            case FailJob(job=name) if state.jobs[name].work_type in BREAKABLE_STAGES:
                 item = state.work[state.jobs[name].work]
                 if item.status == "failed" and not is_from_user(item):
-                    self._failed_exports[item.spec.config] += 1
+                    self._failed_generations[item.spec.config] += 1
+                    self._failed_exports[item.spec.config] += item.spec.work_type == PACK
             case AddWork(work=name, work_type="selfplay", config=key) if not is_from_user(state.work[name]):
                 self._check_new_item(name, key)
             case AddGames() | QueueGames():
                 self._imports[command.digest] = command
             case RemoveArtifacts(digests=digests):
                 for removed_import in filter(None, map(self._imports.get, digests)):
-                    self._forget_oldest_games(removed_import.config, removed_import.games)
+                    if f"training/{removed_import.config}" in state.index.unique:
+                        self._forget_oldest_games(removed_import.config, removed_import.games)
                 for files in self._files.values():
                     files[:] = [file for file in files if file.digest not in digests]
             case TakeOverBranch(branch=key):
-                # The games of the branch join the parent's window, and displace the parent's older games.
-                self._files.pop(state.branches[key].spec.parent, None)
+                self._promotion_seqs[state.branches[key].spec.parent] = state.cluster.seq
             case DeleteResource(resource=resource):
                 self._files.pop(resource.removeprefix("config/"), None)
 
     def _forget_oldest_games(self, key: str, games: int) -> None:
-        """The cluster subtracts a removed import from the waiting games, even if training has read that import."""
+        """The `games_seen` of an unfinished training item includes a removed import, and so covers newer games."""
         while games > 0 and self._files[key]:
             games -= self._files[key].pop(0).games
 
@@ -86,8 +97,8 @@ class UnreadGamesOracle:
         state = self._world.state
         job = state.jobs[name]
         item, key = state.work[job.work], job.config
-        if is_from_user(item) and job.work_type == "training":
-            self._files.pop(key, None)  # The cluster cannot know which games a user's own training has read.
+        if is_from_user(item) and job.work_type == "training" and not state.controller("training").enabled:
+            self._files.pop(key, None)  # The user's training has replaced that of the pipeline.
         if is_from_user(item) or key in state.branches:
             return
         for output in job.outputs:
@@ -97,7 +108,7 @@ class UnreadGamesOracle:
                 training = chains.find_originating_training_item(state, item)
                 self._files[key] = [file for file in self._files[key] if file.seq > training.seq]
                 self._games_awaiting_export.pop(key, None)
-                del self._failed_exports[key]
+                del self._failed_exports[key], self._failed_generations[key]
             elif job.work_type == "training" and self._failed_exports[key] < MAX_FAILED_EXPORTS:
                 games = sum(file.games for file in self._files[key] if file.seq < item.seq)
                 self._games_awaiting_export[key] = games
@@ -110,7 +121,10 @@ class UnreadGamesOracle:
         if key not in self._leads or self._failed_exports[key] < MAX_FAILED_EXPORTS:
             self._leads[key] = config.selfplay.ahead_games
         limit = MAX_LEADS * self._leads[key] + self._games_awaiting_export.get(key, 0)
-        games = sum(file.games for file in self.iter_unread_files(key) if not self._must_be_replaced(file))
+        if not config.training.is_automatic("ahead_games"):
+            fresh_generations = sum(self._failed_generations[key] >= count for count in FRESH_GAMES_AFTER_FAILURES)
+            limit += fresh_generations * config.training.games_between
+        games = sum(file.games for file in self._iter_unread_files(key) if not self._must_be_replaced(file))
         if games > limit:
             description = f"{name} was queued, although no model has learned from {games} games (limit: {limit})"
             self._world.findings.report(Rule.PACING, description)

@@ -84,7 +84,11 @@ REVERTS = {
     "failing-window-keeps-its-size": Revert(
         Rule.SIZES,
         sizes.outgrow_trainer_that_fails,
-        {"statemachine.jobs.size_results._add_failure": lambda *_, **__: {}},
+        {
+            "statemachine.jobs.size_results._add_failure": lambda *_, **__: {},
+            # Omitting games would shrink the window too.
+            "statemachine.accounting.omitted_games.FAILURES_BEFORE_SUSPICION": 1_000,
+        },
     ),
     "window-outgrows-memory": Revert(
         Rule.SIZES,
