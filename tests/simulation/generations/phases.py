@@ -16,6 +16,7 @@ from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.controllers.experiments.growth_rules import MATURE_GENERATION
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.openspiel_settings import choose_default_hyperparameters
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.accounting.durations import estimate_duration
 from statemachine.models.networks import list_growth_attempts
 from tests.bench.goodput.simulation import KEY
@@ -38,7 +39,6 @@ JOINING_MACHINES = ((SLOW, SLOW), (OTHER_FAST,))
 PERIOD_GENERATIONS = 50
 #: The largest part of the generations in which machines join and leave.
 CHANGING_FLEET_SHARE = 0.3
-DECLINE_ALERTS = {"regression", "collapse"}
 MAX_UNREPORTED_PLATEAU_GENERATIONS = 600
 
 
@@ -218,22 +218,27 @@ def _lose_suddenly(run: GenerationsSimulation) -> Iterator[Figure]:
     run.run_generations(PERIOD_GENERATIONS // 2)
 
 
+def _has_decline_alert(run: GenerationsSimulation) -> bool:
+    return any(alert.kind in ("regression", "collapse") for alert in find_state_alerts(run.state))
+
+
 def _decline_slowly(run: GenerationsSimulation) -> Iterator[Figure]:
+    if _has_decline_alert(run):  # An alert about earlier collapses must not count as a report of this decline.
+        run.run_generations(4 * PERIOD_GENERATIONS, until=lambda: not _has_decline_alert(run))
     peak_elo = run.head.learned_elo
     run.draw_elo_gain = lambda _: -2
     run.alert_counts.clear()
     first_generation = run.generations
     # Against a lucky champion, the gate can report and reverse the decline before the trend has a verdict.
-    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: run.alert_counts.keys() & DECLINE_ALERTS)
+    run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: _has_decline_alert(run))
     yield Figure("slow decline: reported as a collapse", run.alert_counts["collapse"])
     yield Figure("slow decline: Elo lost until the alert", 2 * (run.generations - first_generation), maximum=99)
     # The first collapse can end the alert `regression`, and only the second collapse starts a lasting alert.
     run.run_generations(2 * PERIOD_GENERATIONS)
     silent_generations = 0
     for _ in range(2 * PERIOD_GENERATIONS):
-        run.alert_counts.clear()
         run.run_generations(1)
-        silent_generations += run.alert_counts.keys().isdisjoint(DECLINE_ALERTS)
+        silent_generations += not _has_decline_alert(run)
     yield Figure("slow decline: later generations without an alert", silent_generations, maximum=0)
     best_elo = max(truth.learned_elo for digest, truth in run.truths.items() if digest in run.state.artifacts)
     yield Figure("slow decline: Elo from the peak to the best stored model", peak_elo - best_elo, maximum=50)
