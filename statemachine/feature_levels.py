@@ -347,6 +347,7 @@ SPEED_GROUPS = 7
 #: The fixed time of a trainer without a step schedule is work. The loading time of a trainer with one is start-up.
 TRAINING_OVERHEAD = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.
+#: Repeated collapses are counted.
 SOUND_MODELS = 7
 #: Each config stores how the strength of its models changes, as measured against a retained reference model.
 STRENGTH_TRENDS = 7
