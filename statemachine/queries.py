@@ -6,7 +6,6 @@ indexes and never scan a table.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import islice
@@ -227,7 +226,7 @@ def champion_digest(state: State, config: str) -> str:
 def champion_history(state: State, *configs: str, limit: int | None = None) -> list[str]:
     """Return the digests of the current and former champions of these configs, newest first."""
     histories = (reversed(state.index.promoted_models.get(config, ())) for config in configs)
-    return [digest for _, _, digest in islice(heapq.merge(*histories, reverse=True), limit)]
+    return [digest for _, _, digest in islice(merge(*histories, reverse=True), limit)]
 
 
 def candidate_digests(state: State, config: str) -> list[str]:
