@@ -338,7 +338,7 @@ SECOND_COPIES_ON_FOLLOWERS = 7
 JOB_REPLACEMENT = 7
 #: The state records the sizes with which a config's programs work and fail, and the capacity of its trainer.
 PROGRAM_LIMITS = 7
-#: Games keep waiting for the pipeline after a user's training item, and after the removal of an import that was read.
+#: Games keep waiting for the pipeline after the removal of an import that was read.
 EXACT_WAITING_GAMES = 7
 #: The leader reports the voters to which it has no connection, and the cluster does not rely on them.
 DISCONNECTED_VOTERS = 7

@@ -51,7 +51,7 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     for row in sorted(rows, key=lambda row: row.seq):
         if row.kind == "games":
             _subtract_imported_games(txn, row)
-            omitted_games.cancel_suspicion(txn, row.config)
+            omitted_games.suspend_trial(txn, row.config)
     for item in affected:
         work_queue.cancel_work_item(txn, CancelWork(item.work, "a file that this training reads was removed"))
     return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}

@@ -16,7 +16,6 @@ from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, match_details, matches, plans, reviews, withdrawals
 from statemachine.feature_levels import (
     ARTIFACT_REMOVAL,
-    EXACT_WAITING_GAMES,
     GAME_DEDUPLICATION,
     GAME_RECORDS,
     MATCH_AUDITS,
@@ -25,7 +24,7 @@ from statemachine.feature_levels import (
     UNRATED_EVALUATIONS,
 )
 from statemachine.models.trends import invalidate_trend_of_voided_match
-from statemachine.origins import has_purpose, is_controller_item, is_search_evaluation
+from statemachine.origins import has_purpose, is_search_evaluation
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Faults, Match, Openings
@@ -83,8 +82,6 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             positions=totals.positions + cmd.counts.get("positions", 0),
             selfplay_jobs=totals.selfplay_jobs + 1,
         )
-    elif spec.work_type == "training" and _runs_beside_pipeline(txn, work):
-        totals = replace(totals, training_jobs=totals.training_jobs + 1)
     elif spec.work_type == "training":
         games_seen = spec.params.get("games_seen", "")
         games = int(games_seen) if games_seen.isdecimal() and len(games_seen) < 18 else totals.games
@@ -96,15 +93,6 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         assert cmd.match is not None
         totals = replace(totals, evaluation_games=totals.evaluation_games + total_games(cmd.match.tally))
     txn.totals.put(spec.config, totals)
-
-
-def _runs_beside_pipeline(txn: Txn, training: Work) -> bool:
-    """Return whether a user's training item leaves the waiting games to the pipeline.
-
-    Without the training controller, only the user's items can release self-play from `ahead_games`.
-    """
-    has_pipeline = training.spec.config in txn.state.stored_configs and txn.state.controller("training").enabled
-    return has_pipeline and not is_controller_item(training) and txn.cluster.supports(EXACT_WAITING_GAMES)
 
 
 def match_id_of_job(job: Job) -> str:

@@ -69,7 +69,7 @@ def _add_completed_stage(state: State, limits: ProgramLimits, work: Work, job: J
         )
     if chains.has_later_stage(state, work):
         return limits
-    limits = omitted_games.settle_suspicion(state, limits, work)
+    limits = omitted_games.add_trained_model(state, limits, work)
     return replace(limits, failed_generations=0, failed_work="", games_without_model=0)
 
 
@@ -105,7 +105,7 @@ def record_failure(txn: Txn, job: Job, error_class: str, *, is_program_error: bo
     histories = _add_failure(state, work, job, error_class, sizes, is_stuck=is_stuck) if sizes else {}
     has_lowered_size = any(history.limit and history.limit.work == work.work for history in histories.values())
     if is_training and work.status is WorkStatus.FAILED and not has_lowered_size:
-        limits = omitted_games.advance_suspicion(state, limits, work)
+        limits = omitted_games.add_failed_generation(state, limits, work)
     _store_limits(txn, key, limits, histories)
 
 

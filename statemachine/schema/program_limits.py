@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from msgspec import Struct
 
 
@@ -50,8 +52,26 @@ class OmittedGames(Struct, frozen=True, gc=False):
     last_seq: int
     #: The work item that failed.
     work: str
-    #: The checksum of the program that failed, as in `SizeHistory`.
-    program: int
+
+
+class TrialStep(StrEnum):
+    OMIT_NEW = "omit_new"
+    OMIT_ALL = "omit_all"
+    #: Training has succeeded with only the fresh games, and now omits only the new games again.
+    RETRY_OLD = "retry_old"
+    OMIT_ALL_AGAIN = "omit_all_again"
+
+
+class OmissionTrial(Struct, frozen=True, gc=False):
+    """A search for the games that make a stage fail."""
+
+    #: The games from which no model had learned when the trial began.
+    new_games: OmittedGames
+    step: TrialStep
+    #: The sequence number at which the step began. Older items have read other games.
+    step_seq: int
+    #: The checksum of the program that failed, as in `SizeHistory`. None suspends the trial until the next failure.
+    program: int | None
 
 
 class ProgramLimits(Struct, frozen=True, gc=False):
@@ -75,6 +95,6 @@ class ProgramLimits(Struct, frozen=True, gc=False):
     fresh_generations: int = 0
     #: The sequence number of the item that produced the last model. No model has learned from newer files.
     trained_seq: int = 0
-    #: The games that the next attempt omits, and the games whose omission has ended earlier failures.
-    suspected_games: OmittedGames | None = None
+    trial: OmissionTrial | None = None
+    #: The games whose omission has ended earlier failures.
     omitted_games: tuple[OmittedGames, ...] = ()

@@ -57,12 +57,12 @@ def select_training_window(
     # Cache availability by holder set, because thousands of files share a few sets of holders.
     usable_by_holders: dict[str, bool] = {}
     omissions = list_omissions(state, config)
-    for seq, digest, _, count, _, holders in trainable_game_files(state, config):
+    for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
             usable_by_holders[holders] = not (only_available and lacks_reliable_copy(state, digest))
         if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
             continue
-        if 0 < max_games < count or (omissions and is_omitted(omissions, seq)):
+        if 0 < max_games < count or (omissions and is_omitted(omissions, state.artifacts[digest])):
             continue
         if 0 < max_games < total + count:
             break

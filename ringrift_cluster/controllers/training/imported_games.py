@@ -123,6 +123,6 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
 
 
 def _is_usable(state: State, digest: str, omissions: list[OmittedGames]) -> bool:
-    if is_omitted(omissions, state.artifacts[digest].seq):
+    if is_omitted(omissions, state.artifacts[digest]):
         return False
     return not lacks_reliable_copy(state, digest) and not is_from_collapsed_model(state, digest)

@@ -52,7 +52,7 @@ from ringrift_cluster.controllers.work_items import (
     was_chain_cancelled_for_lost_input,
 )
 from statemachine import generated_ids
-from statemachine.accounting.omitted_games import list_omissions
+from statemachine.accounting.omitted_games import find_trial_omission
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit, get_program_limits
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
@@ -256,7 +256,7 @@ def _count_games_to_repeat(state: State, key: str, config: GameConfig) -> int:
 
 def _count_max_new_games(state: State, key: str, config: GameConfig) -> float:
     """Steps for games that the trainer cannot read would lengthen the job, and so enlarge the next generation."""
-    if get_program_limits(state, key).suspected_games in list_omissions(state, key):
+    if find_trial_omission(state, key):
         return config.training.games_between
     if not config.training.is_independent:
         return math.inf

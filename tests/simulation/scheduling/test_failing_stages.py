@@ -195,7 +195,7 @@ def test_training_gets_past_a_games_file_that_crashes_the_trainer(settings, bad_
     fleet.train_models(6)
     failed_items = [item.work for item in state.work.values() if item.status is WorkStatus.FAILED]
     assert any(job.error_class == error_class for job in state.jobs.values())
-    assert len(failed_items) <= 5
+    assert len(failed_items) <= (6 if bad_file == "old" else 5)
     if settings:  # The limit of an automatic window can pass the file before any games are omitted.
         assert any(name in str(describe_size_limits(state, KEY, state.config(KEY))) for name in failed_items)
     assert fleet.refused == []

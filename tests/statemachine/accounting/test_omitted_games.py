@@ -7,11 +7,21 @@ from msgspec.structs import replace
 
 from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import get_program_limits
-from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.artifacts import QueueGames, RemoveArtifacts
 from statemachine.commands.work import RetryWork
+from statemachine.work import chains
 from statemachine.work.window import select_training_window
 from tests.statemachine.jobs.test_size_results import SizedCluster
-from tests.support.state_machine import CONFIG, change_setting, define_template, model_file
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    assign_work,
+    change_setting,
+    define_template,
+    digest_of,
+    fail_job,
+    model_file,
+)
 from tests.support.training_lines import BRANCH
 
 BOTH = ["old", "new"]
@@ -42,14 +52,66 @@ def test_attempts_omit_the_new_games_and_then_all_but_the_fresh_games(error_clas
     assert windows == [BOTH, BOTH, ["old"], ["old"], [], *[BOTH] * 6, ["old"]]
 
 
-@pytest.mark.parametrize(("failures", "window"), [(2, BOTH), (3, ["old"]), (4, []), (5, BOTH)])
-def test_an_omission_that_has_helped_lasts_until_the_program_changes(failures: int, window: list[str]) -> None:
+@pytest.mark.parametrize(("failures", "window"), [(2, BOTH), (3, ["old"]), (4, ["old"]), (5, BOTH)])
+def test_an_outage_costs_at_most_the_new_games_whenever_it_ends(failures: int, window: list[str]) -> None:
     cluster = FailingCluster(failures)
     cluster.succeed(100)
+    assert cluster.list_window() == window
+    cluster.succeed(100)
     cluster.start_branch()
+    cluster.apply_steps(define_template(env={"CHANGED": "1"}))
     assert cluster.list_window() == cluster.list_window(BRANCH) == window
-    cluster.apply_steps(define_template(env={"FIXED": "1"}))
+
+
+def test_the_older_games_are_given_up_if_the_failure_returns_with_them() -> None:
+    cluster = FailingCluster(4)
+    cluster.succeed(100)
+    cluster.fail(100)
+    for _ in range(2):
+        cluster.succeed(100)
+        assert cluster.list_window() == []
+
+
+@pytest.mark.parametrize(("has_helped", "window"), [(True, BOTH), (False, ["old"])])
+@pytest.mark.parametrize("remedy", ["new code", "a removed file"])
+def test_an_operator_s_remedy_gets_one_attempt_with_all_games(remedy: str, has_helped: bool, window) -> None:
+    cluster = FailingCluster(3)
+    removal = RemoveArtifacts("bad", (cluster.add_games(10),))
+    cluster.apply_steps(define_template(env={"FIXED": "1"}) if remedy == "new code" else removal)
     assert cluster.list_window() == BOTH
+    if not has_helped:
+        cluster.fail(100)
+    cluster.succeed(100)
+    assert cluster.list_window() == window
+
+
+def test_a_failed_retry_of_an_earlier_item_says_nothing_about_the_older_games() -> None:
+    cluster = FailingCluster(3)
+    cluster.add_games(100)
+    name = get_program_limits(cluster.state, CONFIG).failed_work
+    cluster.apply_steps(RetryWork(name))
+    for node in "ab":
+        cluster.advance_time(100)
+        cluster.apply_steps(assign_work(name, node), fail_job(name))
+    assert cluster.state.work[name].status == "failed"
+    assert cluster.list_window() == ["old"]
+
+
+def test_a_failing_export_never_costs_the_older_games() -> None:
+    cluster = FailingCluster()
+    for number in range(6):
+        name = f"export-{number}"
+        training = cluster.succeed(100, **{chains.NEXT_ITEM: name})
+        cluster.fail_item(add_work(name, "convert", params={chains.TRAINING_ITEM: training}), "ab", "user")
+        assert cluster.list_window() == (["old"] if number == 2 else BOTH)
+
+
+def test_a_queued_import_is_not_omitted() -> None:
+    cluster = FailingCluster(2)
+    cluster.apply_steps(QueueGames(digest_of("imported"), 9, CONFIG, "a", 10))
+    cluster.files["imported"] = digest_of("imported")
+    cluster.fail(100)
+    assert cluster.list_window() == ["old", "imported"]
 
 
 @pytest.mark.parametrize(("failures", "window"), [(3, BOTH), (4, [])])

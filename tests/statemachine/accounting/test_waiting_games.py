@@ -1,4 +1,4 @@
-"""Games wait until the pipeline has trained on them, whatever a user trains or removes in the meantime."""
+"""The games that wait for training after a user has trained or has removed a file."""
 
 from __future__ import annotations
 
@@ -9,20 +9,15 @@ from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifact
 from statemachine.feature_levels import EXACT_WAITING_GAMES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input
 from tests.statemachine.jobs.test_size_results import SizedCluster
-from tests.support.state_machine import CONFIG, change_setting, digest_of, model_file
+from tests.support.state_machine import CONFIG, digest_of, model_file
 
 
-@pytest.mark.parametrize(
-    ("level", "has_controller", "waiting_games"),
-    [(SUPPORTED_FEATURE_LEVEL, True, 70), (SUPPORTED_FEATURE_LEVEL, False, 0), (EXACT_WAITING_GAMES - 1, True, 0)],
-)
-def test_a_user_s_training_leaves_the_games_to_the_pipeline(level, has_controller, waiting_games) -> None:
-    cluster = SizedCluster(level)
-    controller = replace(cluster.state.controller("training"), enabled=has_controller)
+def test_a_user_s_training_can_replace_that_of_the_pipeline() -> None:
+    cluster = SizedCluster()
     item = cluster.build_training(70)
-    cluster.apply_steps(change_setting("controller/training", controller), item)
+    cluster.apply_steps(item)
     cluster.finish(item.work, model_file("own"))
-    assert cluster.state.totals[CONFIG].untrained_game_count == waiting_games
+    assert cluster.state.totals[CONFIG].untrained_game_count == 0
 
 
 @pytest.mark.parametrize("import_games", [AddGames, QueueGames])

@@ -8,10 +8,8 @@ from statemachine.commands.artifacts import AddGames, DropHolder, RegisterArtifa
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, RefuseModel
-from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
 from statemachine.errors import Code
-from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Format
 from statemachine.work.project_versions import PROJECT
@@ -72,9 +70,10 @@ def test_the_total_of_a_branch_is_not_reduced() -> None:
 @pytest.mark.parametrize("while_running", [False, True])
 def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(while_running: bool) -> None:
     cluster = with_games()
-    item = add_work("t", "training", inputs=build_game_inputs("own"), params={"games_seen": "110"}, unique=UNIQUE)
-    origin = build_pipeline_origin(Purpose.TRAINING)
-    cluster.apply_steps(add_item_origin(cluster.state.cluster, item, origin), assign_work("t", "a"))
+    cluster.apply_steps(
+        add_work("t", "training", inputs=build_game_inputs("own"), params={"games_seen": "110"}, unique=UNIQUE),
+        assign_work("t", "a"),
+    )
     steps = [complete_job("t", counts={}, outputs=(model_file("m"),)), removal("old")]
     cluster.apply_steps(*(steps[::-1] if while_running else steps), *play_games("later", 7))
     assert cluster.state.totals[CONFIG].untrained_game_count == 7

@@ -97,8 +97,8 @@ class UnreadGamesOracle:
         state = self._world.state
         job = state.jobs[name]
         item, key = state.work[job.work], job.config
-        if is_from_user(item) and job.work_type == "training" and not state.controller("training").enabled:
-            self._files.pop(key, None)  # The user's training has replaced that of the pipeline.
+        if is_from_user(item) and job.work_type == "training":
+            self._files.pop(key, None)  # A user's training can replace that of the pipeline.
         if is_from_user(item) or key in state.branches:
             return
         for output in job.outputs:

@@ -87,7 +87,7 @@ REVERTS = {
         {
             "statemachine.jobs.size_results._add_failure": lambda *_, **__: {},
             # Omitting games would shrink the window too.
-            "statemachine.accounting.omitted_games.FAILURES_BEFORE_SUSPICION": 1_000,
+            "statemachine.accounting.omitted_games.FAILURES_BEFORE_TRIAL": 1_000,
         },
     ),
     "window-outgrows-memory": Revert(
