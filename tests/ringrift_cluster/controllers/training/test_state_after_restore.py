@@ -120,4 +120,7 @@ def test_an_import_displaces_recovered_imports_but_not_recovered_self_play_games
 
     empty.apply(AddGames(digest_of("new import"), 10, lost.key, "node-0", 10**8))
     empty.idle(MIN_RECOVERED_LIFETIME_MS)
+    assert not list(find_expired_artifacts(empty.state)), "unread games are retained"
+    totals = empty.state.totals[lost.key]
+    empty.state.totals[lost.key] = replace(totals, games_at_training=totals.games)
     assert [digest for digest, _ in find_expired_artifacts(empty.state)] == [digest_of("old import")]

@@ -8,10 +8,12 @@ from collections.abc import Sequence
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.commands.work import CancelWork
 from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
+from tests.simulation.cluster import users
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
@@ -40,6 +42,7 @@ class ProgressOracle:
         #: The true duration of each config's longest training job since its last model.
         self._training_ms: Counter[str] = Counter()
         world.cluster.observers.append(self._check_registration)
+        world.cluster.observers.append(self._observe_cancellation)
         training.head_observers.append(self._observe_head)
 
     def observe_start(self, job: Job) -> None:
@@ -49,6 +52,15 @@ class ProgressOracle:
 
     def _observe_head(self, key: str, _model: str) -> None:
         del self._played_ms[key], self._training_ms[key]
+
+    def _observe_cancellation(self, command: Command) -> None:
+        """A user who cancels a training item that has started discards its progress."""
+        if not isinstance(command, CancelWork) or command.reason != users.REASON:
+            return
+        item = self._world.state.work[command.work]
+        has_trained = item.spec.work_type == "training" and is_stage_item(item) and item.grants
+        if has_trained and item.spec.config in self._explained_at_ms:
+            self.expect_models(item.spec.config)
 
     def expect_models(self, key: str) -> None:
         self._explained_at_ms[key] = self._world.now_ms
