@@ -27,6 +27,8 @@ def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str
         if limit := find_size_limit(state, key, size):
             failure = _FAILURES.get(limit.error_class, "failed")
             texts[path] = f"at most {limit.size:,} {unit}, because {limit.work} {failure} with {limit.failed_size:,}"
+            if limit.size >= limit.failed_size:
+                texts[path] += "; later successes have raised the limit"
     omissions = list_omissions(state, key)
     oldest_file = next(iter(state.index.games.get(key, ())), None)
     if omissions and oldest_file and oldest_file[0] <= omissions[-1].last_seq:

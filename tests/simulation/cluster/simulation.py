@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -196,10 +197,17 @@ class Simulation:
     def shut_down(self) -> None:
         self.administrator.shut_down()
         self.progress.stop()
-        self._run_until(SHUTDOWN_HOURS, lambda: not any(list_leftovers(self.world)))
+        # Queued imports need machines for their training even after self-play has stopped.
+        queued_files = math.inf
+        while self._count_queued_imports() < queued_files:
+            queued_files = self._count_queued_imports()
+            self._run_until(SHUTDOWN_HOURS, lambda: not any(list_leftovers(self.world)))
         leftovers = list(list_leftovers(self.world))
         if leftovers and not self.world.findings.by_rule:
             self.world.findings.report(Rule.LEFTOVERS, f"after {SHUTDOWN_HOURS} hours: {', '.join(leftovers)}")
+
+    def _count_queued_imports(self) -> int:
+        return sum(bool(file.awaits_training) for file in self.world.state.artifacts.values())
 
     def _run_until(self, max_hours: float, is_done: Callable[[], bool]) -> None:
         end_ms = self.world.now_ms + max_hours * HOUR_MS
