@@ -101,7 +101,8 @@ def explain_if_hung(state: State, job: Job) -> str:
         return ""
     if job.work_type == "training" and stalled_ms < _compute_training_allowance_ms(state, job, pace):
         return ""
-    if job.work_type in ("selfplay", "evaluation") and stalled_ms < _compute_playing_allowance_ms(state, job, pace):
+    plays_games = job.work_type in ("selfplay", "evaluation", "audit")
+    if plays_games and stalled_ms < _compute_playing_allowance_ms(state, job, pace):
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"
     return (

@@ -30,7 +30,7 @@ def find_planned_node(pipeline: TimedPipeline, work: str) -> str:
 
 
 @pytest.mark.parametrize("gpu", ["", "H100"])
-@pytest.mark.parametrize("running_type", ["selfplay", "evaluation"])
+@pytest.mark.parametrize("running_type", ["selfplay", "evaluation", "audit"])
 def test_training_awaits_the_prefetching_node_while_the_other_node_plays(gpu: str, running_type: str) -> None:
     pipeline = train_once(gpu, gpu, window_bytes=100)
     pipeline.start(running_type, "previous")

@@ -91,7 +91,7 @@ def test_a_trainer_that_barely_keeps_up_leaves_no_machine_idle() -> None:
 
 def test_a_trainer_that_falls_slightly_behind_is_the_bottleneck() -> None:
     fleet = MixedFleet(replace(build_othello(3, START_S), max_training_games=150_000), "gpu types")
-    fleet.add_machines(24, SLOW_SPEED)
+    fleet.add_machines(27, SLOW_SPEED)
     fleet.run(2 * MATURING_S)
     for _ in range(4):
         fleet.run(SETTLING_S)
