@@ -41,6 +41,8 @@ class ProgressOracle:
         self._played_ms: Counter[str] = Counter()
         #: The true duration of each config's longest training job since its last model.
         self._training_ms: Counter[str] = Counter()
+        #: The time for which all these jobs have run. A fault can make a job repeat the work of an earlier attempt.
+        self._attempts_ms: Counter[str] = Counter()
         world.cluster.observers.append(self._check_registration)
         world.cluster.observers.append(self._observe_cancellation)
         training.head_observers.append(self._observe_head)
@@ -51,7 +53,7 @@ class ProgressOracle:
             self._training_ms[job.config] = max(self._training_ms[job.config], duration_ms)
 
     def _observe_head(self, key: str, _model: str) -> None:
-        del self._played_ms[key], self._training_ms[key]
+        del self._played_ms[key], self._training_ms[key], self._attempts_ms[key]
 
     def _observe_cancellation(self, command: Command) -> None:
         """A user who cancels a training item that has started discards its progress."""
@@ -87,6 +89,7 @@ class ProgressOracle:
             if key in self._world.state.paused_configs or needs_operator(alerts, key):
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
+            self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
             excused_at_ms = max(self._explained_at_ms[key], self._training.overtaken_at_ms.get(key, 0))
             silent_since_ms = max(excused_at_ms, self._training.trained_at_ms.get(key, 0))
             if self._lacks_machine(key):
@@ -94,6 +97,12 @@ class ProgressOracle:
             silent_ms = now_ms - silent_since_ms
             if silent_ms > MAX_SILENCE_MS and silent_ms > MAX_SILENCE_MS + self.compute_extra_ms(key):
                 self.report_no_model(key, f"and no excuse for {silent_ms // HOUR_MS} hours")
+
+    def _is_training(self, key: str) -> bool:
+        state = self._world.state
+        names = (name for machine in self._world.machines.values() for name in machine.processes)
+        jobs = (job for job in map(state.jobs.get, names) if job and (job.config, job.work_type) == (key, "training"))
+        return any(is_stage_item(state.work[job.work]) for job in jobs)
 
     def _measure_use_of_share(self, key: str) -> float:
         """Return the part of an equal share of the GPUs that really plays a config's games."""
@@ -110,6 +119,8 @@ class ProgressOracle:
     def compute_extra_ms(self, key: str) -> int:
         """Return the time that a config truly needs beyond the usual limit."""
         training_ms = max(self._training_ms[key] - USUAL_MINUTES * MINUTE_MS, 0)
+        if training_ms:
+            training_ms = max(training_ms, self._attempts_ms[key] - USUAL_MINUTES * MINUTE_MS)
         return min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
 
     def _lacks_share_for_generation(self, key: str) -> bool:

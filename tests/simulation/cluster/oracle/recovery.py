@@ -10,6 +10,7 @@ from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportInputTransfer
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
+from statemachine.evaluation import reviews
 from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.origins import is_pipeline_item, is_stage_item
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -38,6 +39,8 @@ MAX_REPLACEMENT_MS = 2 * MINUTE_MS
 MAX_STOP_MS = 5 * MINUTE_MS
 #: The documented delay before the pipeline repeats an item that has failed, or that a user has cancelled.
 RETRY_DELAY_MS = 10 * MINUTE_MS
+#: The documented time for which a verdict waits for games from a busy node.
+MAX_HOLD_MS = 60 * MINUTE_MS
 
 
 class Wait(NamedTuple):
@@ -157,8 +160,17 @@ class RecoveryOracle:
             may_preempt = item.replacements and item.spec.work_type == "training"
             if can_nodes_run_item(world, nodes if may_preempt else idle_nodes, item):
                 yield Wait(f"the interrupted {item.work} has waited beside suitable nodes", MAX_STOP_MS, key)
+        held_nodes = self._collect_nodes_awaiting_confirmation(ready_items)
+        idle_nodes = [name for name in idle_nodes if name not in held_nodes]
         if is_stopped and idle_nodes and all(can_nodes_run_item(world, idle_nodes, item) for item in ready_items):
             yield Wait(f"{key} has stood still beside idle nodes", MAX_STOP_MS, key)
+
+    def _collect_nodes_awaiting_confirmation(self, items: list[Work]) -> set[str]:
+        """Return the nodes that the items' tests avoid, because other nodes must confirm their results."""
+        state = self._world.state
+        tests = (reviews.find_two_player_test(state, item.spec.gauntlet) for item in items)
+        holds = filter(None, (reviews.get_review(test).hold for test in tests))
+        return {node for hold in holds if state.now_ms - hold.since_ms < MAX_HOLD_MS for node in hold.nodes}
 
     def _has_completed_dependencies(self, item: Work) -> bool:
         dependencies = filter(None, map(self._world.state.work.get, item.spec.depends_on))
