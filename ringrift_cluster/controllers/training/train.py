@@ -215,7 +215,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     params = {"games_seen": progress_params["games_seen"]}
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
-        params[chains.NEXT_ITEM] = choose_stage_id(state, name, config.after_training[0].name)
+        params[chains.NEXT_ITEM] = _choose_later_stage_id(state, name, config.after_training[0].name)
     if not head.state:
         # The games of a job without a model count as trained, but without a state, nothing remains of its steps.
         totals = structs.replace(
@@ -274,11 +274,20 @@ def choose_stage_id(state: State, training: str, stage: str) -> str:
     return generated_ids.skip_taken_id(generated_ids.build_stage_id(training, stage), state.work)
 
 
+def _choose_later_stage_id(state: State, training: str, stage: str) -> str:
+    """The ID of an expired training item is used again, although the later stages of that item may still exist."""
+    training_seq = state.work[training].seq if training in state.work else math.inf
+    name = choose_stage_id(state, training, stage)
+    while name in state.work and state.work[name].seq < training_seq:
+        name = generated_ids.skip_taken_id(f"{name}_1", state.work)
+    return name
+
+
 def _build_items_after_training(
     state: State, config: GameConfig, training: AddWork, origin: RowOrigin
 ) -> list[AddWork]:
     """Build the work items of the stages that turn a training item's outputs into the model."""
-    names = [choose_stage_id(state, training.work, step.name) for step in config.after_training]
+    names = [_choose_later_stage_id(state, training.work, step.name) for step in config.after_training]
     items = []
     previous_item = training
     for step, name, next_name in zip_longest(config.after_training, names, names[1:]):

@@ -7,17 +7,20 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from statemachine.accounting.program_limits import find_size_limit
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.jobs import CompleteJob, FailJob
+from statemachine.commands.work import CancelWork
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig, Stage, Step
 from statemachine.types import Output
+from statemachine.work.chains import NEXT_ITEM
 from tests.simulation.scheduling.test_throughput import KEY, build_learner_config
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
 from tests.support.state_machine import TEMPLATE, change_setting, define_template, digest_of
@@ -211,3 +214,15 @@ def test_training_gets_past_states_that_cannot_be_exported(pacing: str) -> None:
     fleet.fails = lambda job: job.work_type == "convert" and state.totals[KEY].training_jobs <= last_bad_job
     fleet.train_models(4)
     assert state.totals[KEY].training_jobs > last_bad_job
+
+
+def test_a_training_item_does_not_inherit_the_export_of_an_expired_item_with_its_id() -> None:
+    fleet = FailingFleet(build_chained_config())
+    state = fleet.state
+    fleet.run_until(lambda: find_unfinished_training_item(state, KEY))
+    name = find_unfinished_training_item(state, KEY).work
+    fleet.apply(CancelWork(name, "the export is cancelled too"))
+    del state.work[name]  # One log entry handles only some of the deadlines that have passed.
+    *_, training, export = queue_training(state)
+    assert (training.work, training.params[NEXT_ITEM]) == (name, export.work)
+    assert export.work not in state.work
