@@ -90,6 +90,8 @@ def cancel_oversized_training(state: State, training: Work) -> list[Command]:
 
 
 def _has_caused_limit(state: State, item: Work) -> bool:
+    if not item.grants:
+        return False  # A limit can outlast its item, whose ID is then used again.
     limits = (find_size_limit(state, item.spec.config, size) for size in (WINDOW_GAMES, STEPS))
     return any(limit is not None and limit.work == item.work for limit in limits)
 

@@ -170,6 +170,12 @@ def test_a_smaller_item_replaces_the_last_attempt_of_a_training_item() -> None:
     assert cluster.state.work[item.work].status == "cancelled"
     assert len(next_item.inputs) < len(item.inputs)
 
+    cluster.apply_steps(change_setting("retention", replace(cluster.state.retention, work_ms=1_000)))
+    cluster.advance_time(5_000)
+    cluster.apply_steps(*queue_training(cluster.state))
+    assert cluster.state.work[item.work].status == "pending", "the ID of the expired item is used again"
+    assert queue_training(cluster.state) == []
+
 
 def test_a_limited_window_also_limits_generations_jobs_and_new_branches() -> None:
     cluster = build_limited_cluster()
