@@ -27,6 +27,8 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.training_lines import CollapseSeries
 from statemachine.state import State
 
+#: Against a lucky champion, two healthy models can collapse by chance.
+COLLAPSES_FOR_LASTING_ALERT = 3
 #: Number of consecutive training runs worse than a constant prediction that raises an alert. One may be chance.
 WORSE_IN_A_ROW = 3
 #: Number of consecutive training runs no better than a constant prediction that raises an alert.
@@ -142,7 +144,7 @@ def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
     if state.training_lines[key].collapse is not None:
         advice += "; the champion plays all games until a later model finishes a gating match without a large loss"
     advice += f"; see `ringrift-node models show {key} {name}`"
-    if series.count > 1:
+    if series.count >= COLLAPSES_FOR_LASTING_ALERT:
         advice += f"; training has collapsed {series.count} times without a promotion, so lower the learning rate"
     else:
         advice += "; if this recurs, lower the learning rate"
@@ -157,7 +159,7 @@ def _find_collapses_to_report(state: State, key: str) -> CollapseSeries | None:
     count = series.count if series is not None else 1
     if row is not None and row.collapse is not None:
         return CollapseSeries(count, row.collapse)
-    return series if count > 1 else None
+    return series if count >= COLLAPSES_FOR_LASTING_ALERT else None
 
 
 def _format_config_count(count: int, singular: str, plural: str) -> str:

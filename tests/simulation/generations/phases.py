@@ -233,7 +233,7 @@ def _decline_slowly(run: GenerationsSimulation) -> Iterator[Figure]:
     run.run_generations(2 * PERIOD_GENERATIONS, until=lambda: _has_decline_alert(run))
     yield Figure("slow decline: reported as a collapse", run.alert_counts["collapse"])
     yield Figure("slow decline: Elo lost until the alert", 2 * (run.generations - first_generation), maximum=99)
-    # The first collapse can end the alert `regression`, and only the second collapse starts a lasting alert.
+    # The first collapse can end the alert `regression`, and only the third collapse starts a lasting alert.
     run.run_generations(2 * PERIOD_GENERATIONS)
     silent_generations = 0
     for _ in range(2 * PERIOD_GENERATIONS):

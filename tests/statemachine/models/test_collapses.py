@@ -307,8 +307,9 @@ def collapse_and_recover(cluster: LineCluster, collapsed_model: str, sound_model
 def test_the_alert_for_repeated_collapses_outlasts_a_sound_model(keeps_state: bool, ending: str, monkeypatch) -> None:
     monkeypatch.setattr(collapses, "SERIES_GENERATIONS", 3)
     cluster = train_and_play(keeps_state=keeps_state)
-    collapse_and_recover(cluster, "g1", "g2")
-    assert not has_alert(cluster)
+    for models in (("g1", "g2"), ("second", "successor")):
+        collapse_and_recover(cluster, *models)
+        assert not has_alert(cluster)
     collapse_and_recover(cluster, "g3", "g4")
     cluster.train("g5")
     assert has_alert(cluster.copy_via_snapshot())
