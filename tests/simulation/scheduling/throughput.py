@@ -180,7 +180,7 @@ class ThroughputSimulation(HealthyFleet):
         games, positions_per_game = sum(self._count_games_by_file(job).values()), self.costs.positions_per_game
         omitted_games = games - self.max_training_games
         metrics = {"positions": str(min(games, self.max_training_games) * positions_per_game)}
-        load_s = min(games, self.max_training_games) * self.costs.read_game_s / self._speeds[job.peer]
+        load_s = min(games, self.max_training_games) * self.costs.read_game_s / self._speeds.get(job.peer, 1)
         if load_s >= MIN_REPORTED_LOAD_S:
             metrics["load_seconds"] = str(round(load_s))
         if omitted_games > 0:
