@@ -72,6 +72,8 @@ log = logging.getLogger(__name__)
 PAUSE_FACTOR = 9
 #: Minimum pause between reconciliation passes. On a busy cluster, every Raft log entry would trigger a pass.
 MIN_PAUSE_S = 0.02
+#: The duration of a pass includes any time for which the machine was frozen or asleep.
+MAX_PAUSE_S = 2.0
 #: Intervals for reading the loss values of training jobs and for checking one old loss file.
 LOSS_POLL_INTERVAL_S, LOSS_REPAIR_INTERVAL_S = 3.0, 60.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
@@ -303,7 +305,7 @@ class Agent:
             await self._reconcile_once()
             duration_s = self._clock.boot_s() - start_s
             self._last_pass_at_ms = self._clock.wall_ms()
-            await asyncio.sleep(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR))
+            await asyncio.sleep(min(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR), MAX_PAUSE_S))
             try:
                 async with asyncio.timeout(self.options.tick_s):
                     await self.events.reconcile_requested.wait()

@@ -89,6 +89,8 @@ MIN_PAUSE_S = 0.05
 #: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
 #: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
 SLEEP_FACTOR, BUSY_SLEEP_FACTOR = 29, 3
+#: The longest durations that count for that sleep. A run includes any time for which the process was frozen.
+MAX_COUNTED_RUN_S, MAX_COUNTED_FIT_S = 1.0, 10.0
 #: Timeout for a probe of a suspect node through another node.
 INDIRECT_TIMEOUT_S = 5.0
 
@@ -189,7 +191,7 @@ class ControllerManager:
             enabled = state.controller(name).enabled
             paused = state.is_paused and name not in RUN_WHILE_PAUSED
             commands = policy(state) if not paused and not find_disabled_controller(state, name) else []
-            return enabled, paused, commands, self._monotonic_s() - start_s
+            return enabled, paused, commands, min(self._monotonic_s() - start_s, MAX_COUNTED_RUN_S)
 
         read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
         (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
@@ -257,7 +259,7 @@ class ControllerManager:
                 commands = []
                 if inputs != fitted_inputs:
                     commands = await asyncio.to_thread(target_elo.fit_ratings, inputs)
-                duration_s = self._monotonic_s() - start_s
+                duration_s = min(self._monotonic_s() - start_s, MAX_COUNTED_FIT_S)
                 for batch in self._batch_commands("target_elo", commands):
                     await self._propose_batch("target_elo", batch)
             except ReplicaError as error:

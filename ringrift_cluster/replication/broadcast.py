@@ -290,7 +290,8 @@ class LogBroadcaster:
             elapsed_s += await self._write_to_broadcast_group(message, previous_index)
         self._pause_s = max(
             min(len(self._broadcast_group) * self._delay_per_follower_s, self._max_batch_delay_s),
-            _PAUSE_FACTOR * elapsed_s,
+            # The elapsed time includes any time for which the process was frozen.
+            min(_PAUSE_FACTOR * elapsed_s, self._keepalive_interval_s),
         )
 
     async def _write_to_broadcast_group(self, message: bytes, previous_index: int) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -19,6 +20,7 @@ from statemachine.state import State
 from statemachine.types import Input
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import digest_of, join_node
+from tests.support.waiting import wait_until_async
 
 
 @pytest.fixture(autouse=True)
@@ -151,4 +153,17 @@ async def test_a_controller_runs_again_as_soon_as_its_inputs_change_and_not_befo
         assert runs["peers"] == [0]
         replica.commit_commands(join_node("a"))
         await wait_until_seen("peers", 1)
+        task.cancel()
+
+
+async def test_controllers_continue_after_the_process_was_frozen_during_a_run(monkeypatch) -> None:
+    monkeypatch.setattr(manager, "MAX_COUNTED_RUN_S", 0.001)
+    monkeypatch.setattr(manager, "MAX_COUNTED_FIT_S", 0.001)
+    times_s = itertools.count(step=600)
+    async with httpx.AsyncClient() as http:
+        controllers = ControllerManager(
+            MemoryReplica(), http=http, policies={"test": (lambda state: [], 0.001)}, monotonic_s=lambda: next(times_s)
+        )
+        task = asyncio.create_task(controllers.run())
+        await wait_until_async(lambda: all(controllers.reports[name].rounds > 1 for name in ("test", "target_elo")))
         task.cancel()

@@ -243,3 +243,18 @@ async def test_a_fault_of_the_writer_ends_the_streams(tmp_path: Path, monkeypatc
 
         monkeypatch.setattr(feed.voter, "applied_entries_after", fails)
         assert all(not batch.frames for batch in await stream.read_remaining_batches())
+
+
+async def test_the_broadcast_continues_after_the_voter_was_frozen_during_a_write(tmp_path: Path, monkeypatch) -> None:
+    feed = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
+    write_message = feed.router._broadcast._write_to_broadcast_group
+
+    async def freeze_during_write(message: bytes, previous_index: int) -> float:
+        return await write_message(message, previous_index) + 600
+
+    async with AsyncExitStack() as stack:
+        (stream,) = await crowd(stack, feed, 1)
+        monkeypatch.setattr(feed.router._broadcast, "_write_to_broadcast_group", freeze_during_write)
+        for index in (1, 2):
+            feed.commit(f"w{index}")
+            assert await stream.read_entry_indexes(1) == [index]
