@@ -328,15 +328,13 @@ async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path) ->
 async def test_a_node_that_was_frozen_during_a_pass_reads_its_assignments_again(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("executors.agent.agent.MAX_PAUSE_S", 0.02)
     async with run_agent_node(tmp_path) as node:
-        reconcile_once, has_thawed = node.agent._reconcile_once, asyncio.Event()
+        pass_times_s: list[float] = []
 
-        async def freeze_during_first_pass() -> None:
-            await reconcile_once()
-            if not has_thawed.is_set():
+        def freeze_during_first_pass(*arguments: Any) -> Any:
+            pass_times_s.append(node.cluster.clock.boot_s())
+            if len(pass_times_s) == 1:
                 node.cluster.clock.advance(600)
-                has_thawed.set()
+            return reconcile.plan_job_actions(*arguments)
 
-        monkeypatch.setattr(node.agent, "_reconcile_once", freeze_during_first_pass)
-        node.agent.events.reconcile_requested.set()
-        await has_thawed.wait()
-        await wait_until_async(lambda: not node.agent._start_limits.describe_stale_cluster_view())
+        monkeypatch.setattr("executors.agent.agent.plan_job_actions", freeze_during_first_pass)
+        await wait_until_async(lambda: len(pass_times_s) > 1)
