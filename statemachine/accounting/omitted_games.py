@@ -16,7 +16,6 @@ from statemachine.schema.program_limits import OmissionTrial, OmittedGames, Prog
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.txn import Txn
-from statemachine.work import chains
 
 #: A trial starts after this many failed generations, and again whenever the count has grown by this factor.
 FAILURES_BEFORE_TRIAL, FAILURE_FACTOR = 3, 4
@@ -49,8 +48,10 @@ def is_omitted(omissions: list[OmittedGames], file: Artifact) -> bool:
     return is_in_range and file.awaits_training is None
 
 
-def add_failed_generation(state: State, limits: ProgramLimits, failed_item: Work) -> ProgramLimits:
-    """Choose the games that the attempt after a failed generation omits."""
+def add_failed_generation(
+    state: State, limits: ProgramLimits, failed_item: Work, *, has_trained: bool
+) -> ProgramLimits:
+    """Choose the games that the attempt after a failed generation omits. With `has_trained`, a later stage failed."""
     key, trial, seq = failed_item.spec.config, limits.trial, state.cluster.seq
     config = state.configs()[key]
     played_games = (state.totals.get(key) or Totals(key)).games
@@ -73,7 +74,7 @@ def add_failed_generation(state: State, limits: ProgramLimits, failed_item: Work
         return limits
     next_step = _STEP_AFTER_FAILURE.get(trial.step)
     # If a stage after training fails, the trainer was able to read the older games.
-    if next_step is None or chains.TRAINING_ITEM in failed_item.spec.params:
+    if next_step is None or has_trained:
         return replace(limits, trial=None)
     return replace(limits, trial=replace(trial, step=next_step, step_seq=seq))
 

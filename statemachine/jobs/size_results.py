@@ -105,7 +105,8 @@ def record_failure(txn: Txn, job: Job, error_class: str, *, is_program_error: bo
     histories = _add_failure(state, work, job, error_class, sizes, is_stuck=is_stuck) if sizes else {}
     has_lowered_size = any(history.limit and history.limit.work == work.work for history in histories.values())
     if is_training and work.status is WorkStatus.FAILED and not has_lowered_size:
-        limits = omitted_games.add_failed_generation(state, limits, work)
+        has_trained = chains.TRAINING_ITEM in work.spec.params
+        limits = omitted_games.add_failed_generation(state, limits, work, has_trained=has_trained)
     _store_limits(txn, key, limits, histories)
 
 
