@@ -51,7 +51,7 @@ def is_omitted(omissions: list[OmittedGames], file: Artifact) -> bool:
 def add_failed_generation(
     state: State, limits: ProgramLimits, failed_item: Work, *, has_trained: bool
 ) -> ProgramLimits:
-    """Choose the games that the attempt after a failed generation omits. With `has_trained`, a later stage failed."""
+    """Choose the games that the attempt after a failed generation omits. `has_trained`: a later stage failed."""
     key, trial, seq = failed_item.spec.config, limits.trial, state.cluster.seq
     config = state.configs()[key]
     played_games = (state.totals.get(key) or Totals(key)).games
