@@ -181,6 +181,8 @@ class NodeSurvey:
     def _examine_next_assignment(self, peer: Peer) -> Obstacle:
         name, forecast = peer.peer, self._forecast
         assignment = forecast.assignment_by_node.get(name)
+        if (key := forecast.next_pass.awaited_trainers.get(name)) and not self.is_free_after_next_pass(peer):
+            return Obstacle("room_kept", f"{name} keeps room for the next training job of {key}")
         if assignment is None or self.is_free_after_next_pass(peer):
             if forecast.expects_urgent_work:
                 return Obstacle("verdict", "training or a new model's next match is about to be queued and runs first")

@@ -372,7 +372,7 @@ class SchedulingExplainer:
         """Return whether a node is about to get another config's item, or is finishing its jobs for a reservation."""
         assignment = self._forecast.assignment_by_node.get(node)
         if assignment is None:
-            return False
+            return node in self._forecast.next_pass.awaited_trainers
         work, is_reserved = assignment
         is_making_room = is_reserved and bool(self._state.index.live_jobs_of(node))
         return is_making_room or self._state.work[work].spec.config != key

@@ -44,10 +44,12 @@ from ringrift_cluster.scheduler.training_placement import (
     needs_more_resources,
     reserve_resources_for_training,
 )
+from ringrift_cluster.scheduler.training_room import list_room_for_next_training, may_keep_room
 from statemachine.commands import Command
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import COMMAND_WORK_TYPE, Work
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
@@ -188,8 +190,38 @@ class SchedulingPass:
         for training, allocation in reserve_resources_for_training(state, nodes.for_reservations, self.balance):
             # If jobs must finish first, the resources that they free are not assigned to other items.
             self.place_or_reserve(training, allocation)
+        #: The config for whose next training job a node keeps room.
+        self.awaited_trainers: dict[str, str] = {}
+        for key, settings in state.configs().items():
+            self._keep_room_for_training(key, settings)
         #: The items that were served before the queues are scanned.
         self.served_first = set(self.allocations)
+
+    def _keep_room_for_training(self, key: str, config: GameConfig) -> None:
+        room = list_room_for_next_training(self.state, key, config, has_surplus=False)
+        if not room:
+            return
+        # Training waits for these stages, so they may use its room.
+        for step in (*config.steps, *config.after_training):
+            self._place_queue_head(step.name, key)
+        if may_keep_room(self.state, self._offers, room, self.allocations):
+            for job in room:
+                self._offers.set_planned_jobs(job.peer, [*self._offers.get_node_jobs(job.peer), job])
+                self.awaited_trainers[job.peer] = key
+
+    def _place_queue_head(self, work_type: str, key: str) -> None:
+        group = self.state.index.group(work_type, key)
+        if group is None or not len(group.queue):
+            return
+        _, _, name = next(iter(group.queue))
+        item = self.state.work[name]
+        if name in self.allocations or not item.spec.template or not self.is_runnable(item):
+            return
+        if find_unavailable_input_obstacle(item, self.lacks_reliable_copy):
+            return
+        if allocation := self.find_best_allocation(item, unmet=set()):
+            for job in self.place_or_reserve(item, allocation):
+                self.balance.charge_job(job)
 
     def _place_urgent_commands(self) -> None:
         """Give free resources to the commands that a person waits for, before training can take them."""
@@ -294,7 +326,7 @@ class SchedulingPass:
                 if other.work_type == spec.work_type and other.config == spec.config:
                     return
         self._reservation_attempts += 1
-        assigned_nodes: list[str] = []
+        assigned_nodes = list(self.awaited_trainers)
         for assigned in self.allocations.values():
             assigned_nodes.extend(part.peer.peer for part in assigned.parts)
         for node in dict.fromkeys(assigned_nodes):
