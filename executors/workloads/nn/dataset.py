@@ -16,7 +16,7 @@ from torch import Tensor
 from executors.workloads import shards
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import AnyGame, Array
-from executors.workloads.nn.packed_observations import UnpackablePlaneError, count_packed_bytes
+from executors.workloads.nn.packed_observations import PackedObservations, UnpackablePlaneError, count_packed_bytes
 from executors.workloads.nn.window_builder import WindowBuilder, WindowTensors
 from executors.workloads.nn.window_memory import Omission, PartSize, find_omission
 from executors.workloads.shards import NO_ACTION, Positions
@@ -24,6 +24,7 @@ from executors.workloads.shards import NO_ACTION, Positions
 #: Maximum number of validation positions, sampled across all validation games. Evaluating more would take longer than a
 #: short training job.
 JUDGED = 4096
+ALL_ROWS = slice(None)
 
 
 def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
@@ -78,9 +79,11 @@ class Window:
         self.symmetries = [
             (torch.from_numpy(symmetry.cells), torch.from_numpy(symmetry.actions)) for symmetry in game.symmetries
         ]
-        identity = torch.arange(game.height * game.width), torch.arange(game.actions)
-        self._cell_sources, self._action_sources = map(torch.stack, zip(identity, *self.symmetries, strict=True))
-        self._action_images = self._action_sources.argsort(1).int()
+        self._cell_sources = [symmetry.cells for symmetry in game.symmetries]
+        self._action_sources = [symmetry.actions for symmetry in game.symmetries]
+        action_images = np.stack([np.arange(game.actions), *self._action_sources]).argsort(1).astype(np.int32)
+        # The first column maps the padding NO_ACTION, which precedes action 0, to itself.
+        self._action_images = np.pad(action_images, ((0, 0), (1, 0)), constant_values=NO_ACTION)
         if isinstance(positions, Positions):
             positions = _Parts([positions], _measure_part(validates(positions, share), positions.policy))
         if positions.size.training_rows == 0:
@@ -129,39 +132,47 @@ class Window:
     def __len__(self) -> int:
         return len(self.training[0])
 
-    def batch(self, seed: int, step: int, size: int, *, with_last_turn: bool = False) -> tuple[Tensor, ...]:
+    def batch(
+        self, seed: int, step: int, size: int, *, with_last_turn: bool = False, part: slice = ALL_ROWS
+    ) -> tuple[Tensor, ...]:
         """Return the batch for one step. Each position is used once per epoch, with a random symmetry applied.
 
         A batch holds observations, policy targets and score targets. For an OpenSpiel game it also holds the actions to
         which the policy targets refer and, if ``with_last_turn`` is set, the observations at the players' last turns.
 
         The batch depends only on (seed, step, size), so a resumed job continues exactly as if it had not stopped.
+        Only the rows in ``part`` are prepared and returned.
         """
         rows = len(self)
         size = min(size, rows)
         batches = rows // size
         epoch, batch_index = divmod(step, batches)
         index = _shuffle_rows_for_epoch(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
-        observation, policy, score, *sparse = (tensor[index] for tensor in self.training)
         generator = _create_seeded_generator(seed, 2 * step + 1)
-        symmetry_ids = torch.randint(len(self._cell_sources), (size,), generator=generator)
-        observation = self._transform_boards(observation, symmetry_ids)
-        if sparse:
-            images = self._action_images[symmetry_ids[:, None], sparse[0]]
-            tensors = [observation, policy, score, torch.where(sparse[0] == NO_ACTION, sparse[0], images)]
-        else:
-            tensors = [observation, policy.gather(1, self._action_sources[symmetry_ids]), score]
-        if with_last_turn:
-            last_turn = self.training[0][index + self.rows_to_last_turn[index]]
-            tensors.append(self._transform_boards(last_turn, symmetry_ids))
+        symmetry_ids = torch.randint(len(self.symmetries) + 1, (size,), generator=generator)
+        arrays = self._assemble_rows(index.numpy()[part], symmetry_ids.numpy()[part], with_last_turn=with_last_turn)
+        tensors = [torch.from_numpy(array) for array in arrays]
         if self.device.type == "cuda":
             # Only a copy from pinned memory lets this process prepare the next batch while the GPU is still working.
             tensors = [tensor.pin_memory() for tensor in tensors]
         return tuple(tensor.to(self.device, non_blocking=True) for tensor in tensors)
 
-    def _transform_boards(self, observation: Tensor, symmetry_ids: Tensor) -> Tensor:
-        planes = observation.reshape(len(observation), -1, self._cell_sources.shape[1])
-        return planes.gather(2, self._cell_sources[symmetry_ids, None].expand_as(planes)).view_as(observation)
+    def _assemble_rows(self, index: Array, symmetry_ids: Array, *, with_last_turn: bool) -> list[Array]:
+        """Return the arrays of a batch. NumPy's `take` is several times faster here than torch's indexing."""
+        rows_by_symmetry = [np.flatnonzero(symmetry_ids == number + 1) for number in range(len(self.symmetries))]
+        observation, policy, score, *sparse = (_copy_rows(column, index) for column in self.training)
+        _permute_rows(observation, self._cell_sources, rows_by_symmetry)
+        arrays = [observation, policy, score]
+        if sparse:
+            offsets = symmetry_ids * self._action_images.shape[1] - NO_ACTION
+            arrays.append(self._action_images.take(offsets[:, None] + sparse[0]))
+        else:
+            _permute_rows(policy, self._action_sources, rows_by_symmetry)
+        if with_last_turn:
+            last_turn = _copy_rows(self.training[0], index + self.rows_to_last_turn.numpy()[index])
+            _permute_rows(last_turn, self._cell_sources, rows_by_symmetry)
+            arrays.append(last_turn)
+        return arrays
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
@@ -172,6 +183,19 @@ class Window:
 
     def steps_per_epoch(self, size: int) -> int:
         return len(self) // min(size, len(self))
+
+
+def _copy_rows(column: Tensor | PackedObservations, index: Array) -> Array:
+    if isinstance(column, PackedObservations):
+        return column.unpack_rows(index)
+    return column.numpy().take(index, 0)
+
+
+def _permute_rows(array: Array, permutations: Sequence[Array], rows_by_permutation: Sequence[Array]) -> None:
+    """Apply each permutation of cells or actions to its rows of a contiguous array, in place."""
+    for sources, rows in zip(permutations, rows_by_permutation, strict=True):
+        planes = array.reshape(len(array), -1, len(sources))
+        planes[rows] = planes.take(rows, 0).take(sources, 2)
 
 
 @lru_cache(maxsize=1)

@@ -54,7 +54,10 @@ class PackedObservations:
         self._masks[rows] = np.packbits(is_set, axis=2)
         self._value_bits[rows] = value_bits
 
-    def __getitem__(self, rows: Tensor | slice) -> Tensor:
-        index = rows if isinstance(rows, slice) else rows.numpy()
+    def unpack_rows(self, index: Array | slice) -> Array:
         bits = np.unpackbits(self._masks[index], axis=2, count=self._cells) * self._value_bits[index][:, :, None]
-        return torch.from_numpy(bits.view(np.float16).reshape(len(bits), *self._shape))
+        observations: Array = bits.view(np.float16).reshape(len(bits), *self._shape)
+        return observations
+
+    def __getitem__(self, rows: Tensor | slice) -> Tensor:
+        return torch.from_numpy(self.unpack_rows(rows if isinstance(rows, slice) else rows.numpy()))
