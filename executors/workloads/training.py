@@ -92,23 +92,25 @@ class Trainer:
 
     def advance(self) -> None:
         """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
-        batch = self.window.batch(
-            self.chosen.seed, self.step, self.chosen.batch_size, with_last_turn=self._predicts_final_board
+        batch_rows = min(self.chosen.batch_size, len(self.window))
+        own_rows = self.group.select_part(batch_rows)
+        part = self.window.batch(
+            self.chosen.seed, self.step, batch_rows, with_last_turn=self._predicts_final_board, part=own_rows
         )
         revival_interval = REVIVE_FINAL_BOARD_EVERY if self._predicts_final_board else REVIVE_EVERY
         if self.step % revival_interval == 0 and self.step <= self.steps * 3 // 4:
             sample = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
             net.revive(self.network, sample, self.chosen.seed + self.step)
-            self.group.copy_primary_weights(self.network)
-        step_losses = self.group.stacked_losses(losses, self.network, batch)
-        step_losses.backward(self._loss_weights[: len(step_losses)])  # type: ignore[no-untyped-call]
+            for layer in (self.network.score_maps, self.network.score_hidden, self.network.score):
+                self.group.copy_primary_weights(layer)
+        step_losses = self.group.compute_gradients(losses, self.network, part, batch_rows, self._loss_weights)
         progress = self.step / self.steps
         rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
         rate *= min(1.0, (self.step + 1) / (WARM_UP * self.steps))
         self.optimizer.step(self.chosen.learning_rate * rate, GRADIENT_CLIP)
-        self._unread_losses.append(step_losses.detach())
+        self._unread_losses.append(step_losses)
         self.step += 1
-        self.samples += len(batch[0])
+        self.samples += batch_rows
         if self.has_read_losses:
             self._read_losses()
 
@@ -334,7 +336,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         start = f"Resuming at step {trainer.step:,} of {steps:,}" if trainer.step else f"Training for {steps:,} steps"
         print(f"{start} with {len(window):,} positions on {selected_device.name}.", flush=True)
     while trainer.step < steps:
-        if group.should_stop(stop.requested):
+        # Agreeing on a stop waits for all GPUs, so several GPUs agree only when they have waited for the losses anyway.
+        may_stop = group.size == 1 or device.type == "cpu" or trainer.has_read_losses
+        if may_stop and group.should_stop(stop.requested):
             trainer.checkpoint(checkpoint_path, fingerprint)
             job.progress(trainer.counts, trainer.metrics, force=True)
             group.leave()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+import torch
 
 from executors.workloads import devices, distributed, selfplay, training
-from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal
-from tests.executors.workloads import programs
+from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
+from tests.executors.workloads import programs, split_steps
 from tests.support.node_processes import free_ports
 
 
@@ -55,3 +58,41 @@ def test_two_processes_stop_together_and_resume_to_the_loss_of_one(
     together, alone = programs.result(job_dir), programs.result(tmp_path / "alone")
     assert together["counts"] == alone["counts"]
     assert float(together["metrics"]["loss"]) == pytest.approx(float(alone["metrics"]["loss"]), abs=0.05)
+
+
+@pytest.mark.parametrize("rules", ["", "tic_tac_toe"])
+def test_a_part_holds_the_same_rows_as_in_the_whole_batch(tmp_path: Path, rules: str) -> None:
+    split_steps.play_games(tmp_path, rules)
+    _, window = split_steps.load_window(tmp_path, rules)
+    batch = window.batch(1, 7, 34, with_last_turn=bool(rules))
+    for rows in (slice(0, None, 3), slice(2, None, 3), slice(33, None, 34)):
+        part = window.batch(1, 7, 34, with_last_turn=bool(rules), part=rows)
+        torch.testing.assert_close(part, [tensor[rows] for tensor in batch], rtol=0, atol=0)
+
+
+def test_a_batch_must_have_a_row_for_each_process() -> None:
+    group = distributed.SingleProcess()
+    group.size = 4
+    with pytest.raises(WorkloadError):
+        group.select_part(3)
+
+
+@pytest.mark.long("test-slow")
+def test_two_processes_prepare_their_parts_and_compute_the_gradients_of_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    split_steps.play_games(tmp_path, split_steps.RULES)
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    options = ["--nproc-per-node=2", "--master-addr=127.0.0.1", f"--master-port={free_ports(1)[0]}"]
+    command = [sys.executable, "-m", "torch.distributed.run", *options, "--module", split_steps.__name__, tmp_path]
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=300)
+    first, second = (torch.load(tmp_path / f"{rank}.pt") for rank in range(2))
+    in_halves = split_steps.record_steps(tmp_path, split_steps.SeparateHalves())
+    for size, alone in split_steps.record_steps(tmp_path, distributed.SingleProcess()).items():
+        assert (first[size]["rows"], second[size]["rows"]) == (size - size // 2, size // 2)
+        assert torch.equal(first[size]["gradient"], second[size]["gradient"])
+        has_large_parts = size // 2 >= distributed.MIN_LOCALLY_NORMALIZED_ROWS
+        assert (first[size]["sums"] == 1) == has_large_parts
+        expected = in_halves[size] if has_large_parts else alone
+        for name in ("gradient", "losses"):
+            assert (first[size][name] - expected[name]).norm() < 1e-4 * expected[name].norm(), (size, name)

@@ -7,19 +7,16 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch.nn.parallel import DistributedDataParallel
 
 from . import devices
 from .placement import get_ordinal
 
 _init_process_group = dist.init_process_group
-_construct_ddp = DistributedDataParallel.__init__
 
 
 def install_nccl() -> None:
     dist.is_nccl_available = lambda: True
     dist.init_process_group = _join_group
-    DistributedDataParallel.__init__ = _construct_ddp_on_host
 
 
 def _join_group(backend: str | None = None, *args: Any, device_id: object = None, **options: Any) -> None:
@@ -44,15 +41,3 @@ def _add_checks(collective: Callable[..., Any]) -> Callable[..., Any]:
         return collective(tensor, *args, **options)
 
     return run_collective
-
-
-def _construct_ddp_on_host(
-    self: DistributedDataParallel,
-    module: torch.nn.Module,
-    device_ids: object = None,
-    output_device: object = None,
-    **options: Any,
-) -> None:
-    # The reducer is C++ code, which sees host tensors and allocates its buckets on the host.
-    with torch._C.DisableTorchFunction():
-        _construct_ddp(self, module, **options)

@@ -62,9 +62,7 @@ def _list_tensors(values: Sequence[Any]) -> list[torch.Tensor]:
 
 
 def _may_mix_devices(operator: OpOverload) -> bool:
-    # DDP's reducer uses `mul.out` to scale each gradient into a bucket, which it allocates on the host.
-    is_distributed = operator.namespace == "c10d" or operator is aten.mul.out
-    return is_distributed or operator.overloadpacket in (aten.copy_, aten.set_)
+    return operator.namespace == "c10d" or operator.overloadpacket in (aten.copy_, aten.set_)
 
 
 def _check_devices(operator: OpOverload, args: Sequence[Any], tensors: list[torch.Tensor], ordinal: int) -> None:
