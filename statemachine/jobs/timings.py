@@ -19,12 +19,12 @@ from statemachine.accounting.durations import (
 )
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import INDEPENDENT_STAGES, SPEED_GROUPS, TRAINING_OVERHEAD
+from statemachine.feature_levels import INDEPENDENT_STAGES, SPEED_GROUPS, TRAINING_GPUS, TRAINING_OVERHEAD
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.gate_role import is_gate_required
 from statemachine.origins import get_item_origin
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.timings import JobSample, PipelineTimings, TimeAccount, Timing
+from statemachine.schema.timings import JobSample, PipelineTimings, TimeAccount, Timing, TrainingGpus
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.tallies import total_games
@@ -118,7 +118,7 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
     row = replace(speed_groups.forget_departed_nodes(state, row), training_upload_ms=upload_ms or UNSET)
     # A stopped job has done an unknown part of its work.
     if _is_measurable(job) and job.actual is not Actual.STOPPED:
-        row = _add_training_sample(txn, row, job.peer, sample, unit)
+        row = _add_training_sample(txn, row, job, sample, unit)
     if txn.cluster.supports(TRAINING_OVERHEAD):
         start_ms = estimate_training_start_ms(row, len(items)) + (sample.load_ms or 0)
     else:
@@ -140,8 +140,13 @@ def _separate_load_time(sample: JobSample, job: Job) -> JobSample:
     return replace(sample, run_ms=sample.run_ms - load_ms, load_ms=load_ms) if 0 < load_ms < sample.run_ms else sample
 
 
-def _add_training_sample(txn: Txn, row: PipelineTimings, node: str, sample: JobSample, unit: str) -> PipelineTimings:
-    timing = row.training
+def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSample, unit: str) -> PipelineTimings:
+    timing, node = row.training, job.peer
+    batch_size = txn.state.work[job.work].spec.params.get("batch_size", "")
+    gpus = TrainingGpus(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus else UNSET
+    if txn.cluster.supports(TRAINING_GPUS) and gpus != row.training_gpus:
+        row = replace(row, training_gpus=gpus)
+        timing = None
     if txn.cluster.supports(SPEED_GROUPS) and node != row.training_node:
         row = replace(row, training_node=node)
         if timing is not None and measure_deviation_percent(timing, sample) > MAX_DEVIATION_PERCENT:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS, SPEED_GROUPS, TRAINING_OVERHEAD
+from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS, SPEED_GROUPS, TRAINING_GPUS, TRAINING_OVERHEAD
 from statemachine.schema.program_limits import ProgramLimits
 from statemachine.versioned_structs import SinceLevel
 
@@ -57,6 +57,14 @@ class TimeAccount(Struct, frozen=True, gc=False):
     count_milli: int = 0
 
 
+class TrainingGpus(Struct, frozen=True, gc=False):
+    """The GPUs of a training job on all its nodes, and the batch that they share."""
+
+    count: int
+    #: The job's parameter of this name, if any. A waiting item gets a new number of GPUs, but keeps its batch size.
+    batch_size: str
+
+
 class PipelineTimings(Struct, frozen=True, gc=False):
     """The measurements of the pipeline jobs of one config or branch."""
 
@@ -80,6 +88,8 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     speed_groups: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
     #: The node of the latest job in `training`.
     training_node: Annotated[str | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
+    #: The GPUs of the jobs in `training`. Unset if they had none.
+    training_gpus: Annotated[TrainingGpus | UnsetType, SinceLevel(TRAINING_GPUS)] = UNSET
 
     @property
     def accounts(self) -> tuple[TimeAccount, ...]:

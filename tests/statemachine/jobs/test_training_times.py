@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TRAINING_OVERHEAD
+from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TRAINING_GPUS, TRAINING_OVERHEAD
 from statemachine.jobs.hung_jobs import MIN_GAP_SAMPLES, explain_if_hung
 from statemachine.settings import Timing
-from statemachine.types import Beat, JobProgress
+from statemachine.types import Beat, JobProgress, Needs
 from tests.support.state_machine import change_setting
 from tests.support.timed_jobs import START_MS, TimedPipeline
 
@@ -87,3 +87,19 @@ def test_a_silent_trainer_gets_time_for_a_new_node_and_for_more_steps(
     assert not explain_if_hung(cluster.state, cluster.job(work))
     pipeline.wait(8_000)
     assert explain_if_hung(cluster.state, cluster.job(work))
+
+
+@pytest.mark.parametrize(
+    ("level", "expected_samples"),
+    [(SUPPORTED_FEATURE_LEVEL, [1, 2, 1, 2, 1, 1]), (TRAINING_GPUS - 1, [1, 2, 3, 4, 5, 6])],
+)
+def test_training_is_measured_anew_with_other_gpus_or_another_batch(level: int, expected_samples: list[int]) -> None:
+    pipeline = TimedPipeline({"a": "H100"}, level)
+    samples = []
+    for gpus, batch_size in ((0, "8"), (0, "8"), (1, "8"), (1, "8"), (1, "32"), (0, "32")):
+        pipeline.needs = Needs(gpus=gpus)
+        work = pipeline.start("training", "a", params={"batch_size": batch_size})
+        pipeline.wait(10_000)
+        pipeline.finish_training(work)
+        samples.append(len(pipeline.timings.training.recent))
+    assert samples == expected_samples
