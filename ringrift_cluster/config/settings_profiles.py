@@ -32,6 +32,8 @@ TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
 #: Main memory per training job on a GPU. It fits a machine with "16 GB", which reports about 15.3 GiB, and leaves room
 #: for the node process. The training program limits its window to this reservation.
 TRAINING_RAM_BYTES = 14 << 30
+#: The positions in an optimizer step on one GPU.
+GPU_BATCH_SIZE = 512
 #: The trainer's parameters that the templates of release 0.5.0 lack, with the values that its program uses.
 TRAINER_TUNING_DEFAULTS = {"weight_decay": "0.2", "validation_share": "0.05"}
 
@@ -325,7 +327,7 @@ def fleet_hyperparameters(board: str, players: int) -> PipelineHyperparameters:
         window_games=40_000 if large else 50_000,
         window_growth=40,
         steps=2_000 if large else 800,
-        batch_size=512,
+        batch_size=GPU_BATCH_SIZE,
         learning_rates={0: "0.0003", 10_000: "0.001", 2_000_000: "0.0003"},
         groups_per_job=20,
         floor_games=200,

@@ -23,6 +23,8 @@ def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str
     texts = {}
     if capacity := find_memory_capacity(state, key, config):
         texts[WINDOW_PATH] = f"about {capacity:,} games fit into training.ram_bytes"
+        if (gpus := state.resource_needs(config.training.stage).gpus) > 1:
+            texts[WINDOW_PATH] += f", which the processes of {gpus} GPUs share"
     for size, (path, unit) in _PATHS_AND_UNITS.items():
         if limit := find_size_limit(state, key, size):
             failure = _FAILURES.get(limit.error_class, "failed")

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import derive_seed_from_id, used_parameter_names
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import learner_values, versions
+from ringrift_cluster.api.admission import learner_values, trainer_resources, versions
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
+from ringrift_cluster.api.admission.config_warnings import list_requirement_warnings
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
@@ -47,6 +48,8 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     body = replace(body, changes=learner_values.complete_values(ConfigParameters(state, config), values_by_path))
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
+    branch_config = build_branch_config(body.parent, parent_json, changes)
+    changes |= trainer_resources.derive_trainer_overrides(state, config, branch_config, changes)
     is_new = f"{body.parent}.{body.name}" not in state.branches
     from_scratch = changes_model_architecture(changes)
     # The parent's setting may no longer describe its network. The control runs get that network, and the branch
@@ -83,11 +86,13 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
 
 
 def list_branch_warnings(state: State, spec: BranchSpec, changes: Mapping[str, Any]) -> list[str]:
-    """Return a warning for each requested change that has no effect in a branch."""
+    """Return a warning for each requested change that has no effect in a branch, or that hinders its jobs."""
     parent_config = _require_parent_config(state, spec.parent)
     paths_by_name = _find_paths_of_names(state, parent_config, changes)
     config = build_branch_config(spec.parent, state.settings[f"config/{spec.parent}"].value, spec.changes)
-    return learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
+    warnings = learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
+    warnings += list_requirement_warnings(state, config, spec.changes)
+    return warnings + trainer_resources.list_trainer_warnings(state, config)
 
 
 def _require_parent_config(state: State, parent: str) -> GameConfig:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import config_limits, config_sizes, learner_values
+from ringrift_cluster.api.admission import config_limits, config_sizes, learner_values, trainer_resources
 from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
 )
@@ -195,6 +195,10 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     new_config = decode_config(key, apply_config_overrides(msgspec.json.encode(data).decode(), overrides))
     earlier_paths = list_overrides(state, key) if state.config(key) else {}
     new_config = config_sizes.update_fixed_sizes(key, config, new_config, auto_paths, earlier_paths)
+    if trainer_overrides := trainer_resources.derive_trainer_overrides(state, config, new_config, values_by_path):
+        new_config = decode_config(key, apply_config_overrides(settings_codec.encode(new_config), trainer_overrides))
+        new_data = _convert_to_plain_data(new_config)
+        overrides = {path: _encode_field(new_data, path) for path in overrides}
     old_templates, new_templates = (
         {stage.template for stage in entry.stages.values()} for entry in (config, new_config)
     )

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from executors.jobs.templates import used_parameter_names
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.config_parameters import is_job_parameter
+from ringrift_cluster.api.admission.trainer_resources import list_trainer_warnings
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
 from ringrift_cluster.controllers.work_defaults import list_unused_names
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements, describe_unused_gpu_memory
@@ -23,6 +24,10 @@ from statemachine.state import State
 
 def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
     """Return the warnings for writing the setting of a new or an existing config."""
+    return _list_first_model_warnings(state, key, new_config) + list_trainer_warnings(state, new_config)
+
+
+def _list_first_model_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
     config = state.config(key)
     if config is None or not (reason := _explain_why_first_model_is_fixed(state, key)):
         return []
@@ -45,7 +50,12 @@ def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list
 def list_changed_value_warnings(state: State, config: GameConfig, changes: Collection[ChangedValue]) -> list[str]:
     """Return the warnings about the parameters and requirements that a request sets. `config` has the new values."""
     warnings = [warning for change in changes if (warning := _describe_doubtful_change(change))]
-    stage_paths = {change.path.partition(".needs.")[0] for change in changes}
+    return warnings + list_requirement_warnings(state, config, [change.path for change in changes])
+
+
+def list_requirement_warnings(state: State, config: GameConfig, changed_paths: Collection[str]) -> list[str]:
+    warnings: list[str] = []
+    stage_paths = {path.partition(".needs.")[0] for path in changed_paths}
     needs_by_stage = [
         (name, state.resource_needs(stage)) for name, path, stage in iter_config_stages(config) if path in stage_paths
     ]

@@ -20,6 +20,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts
 from tests.simulation.scheduling.simulation import FIRST_MODEL_ELO, GIB, TICK_S, HealthyFleet
+from tests.simulation.scheduling.step_costs import GpuStepCosts
 from tests.support.state_machine import change_setting
 
 H100 = "NVIDIA H100 80GB HBM3"
@@ -41,6 +42,8 @@ class ProgramCosts:
     read_game_s: float = 0
     save_s: float = 0
     positions_per_game: int = 60
+    #: Replaces `step_s` for a job with GPUs.
+    gpu_step: GpuStepCosts | None = None
 
 
 @dataclass
@@ -91,13 +94,17 @@ class ThroughputSimulation(HealthyFleet):
         self.apply(change_setting(f"config/{key}", config))
         assert self.state.stored_configs[key] == config
 
-    def add_nodes(self, count: int, *, slots: int = 1, speed: float = 1, gpu: str = "") -> list[str]:
-        """Add nodes with CPU slots, or with one GPU and 32 cores."""
+    def add_nodes(
+        self, count: int, *, slots: int = 1, speed: float = 1, gpu: str = "", gpu_count: int = 1
+    ) -> list[str]:
+        """Add nodes with CPU slots, or with GPUs and 32 cores for each."""
         names = [f"node-{len(self._speeds) + number}" for number in range(count)]
         for name in names:
             facts = PeerFacts(cpu_slots=slots, feature_level=self.state.cluster.feature_level)
             if gpu:
-                facts = replace(facts, cpu_slots=32, ram_bytes=200 * GIB, gpus=(Gpu(f"GPU-{name}", gpu, 80 * GIB),))
+                uuids = [f"GPU-{name}", *(f"GPU-{name}-{number}" for number in range(1, gpu_count))]
+                gpus = tuple(Gpu(uuid, gpu, 80 * GIB) for uuid in uuids)
+                facts = replace(facts, cpu_slots=32 * gpu_count, ram_bytes=200 * GIB * gpu_count, gpus=gpus)
             self._speeds[name] = speed
             self.join(name, facts)
         return names
@@ -148,7 +155,10 @@ class ThroughputSimulation(HealthyFleet):
         if job.work_type == "evaluation":
             return int(params["games"]) * costs.match_game_s
         games = sum(self._count_games_by_file(job).values())
-        return int(params.get("steps", 0)) * costs.step_s + games * costs.read_game_s + costs.save_s
+        step_s = costs.step_s
+        if costs.gpu_step and job.needs.gpus and job.work_type == "training":
+            step_s = costs.gpu_step.compute_step_s(int(params["batch_size"]), job.needs.gpus * job.needs.nodes)
+        return int(params.get("steps", 0)) * step_s + games * costs.read_game_s + costs.save_s
 
     def _count_games_by_file(self, job: Job) -> dict[str, int]:
         files = (self.state.artifacts[digest] for digest in self.state.work[job.work].reads)
