@@ -15,12 +15,19 @@ from typing import NamedTuple
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
 from statemachine.feature_levels import INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL
+from tests.simulation.scheduling.step_costs import OTHELLO_STEP_COSTS
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
 KEY = "othello"
-#: A self-play job with 8 cores plays 4,166 games in 74 s. The time of an optimizer step is an assumption.
+#: A self-play job with 8 cores plays 4,166 games in 74 s.
 OTHELLO_COSTS = ProgramCosts(
-    start_s=10, selfplay_game_s=74 / 4_166, match_game_s=0.065, step_s=0.005, read_game_s=0.8 / 3_333, save_s=2
+    start_s=10,
+    selfplay_game_s=74 / 4_166,
+    match_game_s=0.065,
+    step_s=OTHELLO_STEP_COSTS.compute_step_s(512, 1),
+    gpu_step=OTHELLO_STEP_COSTS,
+    read_game_s=0.8 / 3_333,
+    save_s=2,
 )
 #: The feature level whose defaults a config has, by its pacing.
 LEVELS = {"independent": SUPPORTED_FEATURE_LEVEL, "lockstep": INDEPENDENT_STAGES - 1}
