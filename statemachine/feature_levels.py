@@ -353,3 +353,5 @@ TRAINING_GPUS = 7
 SOUND_MODELS = 7
 #: Each config stores how the strength of its models changes, as measured against a retained reference model.
 STRENGTH_TRENDS = 7
+#: The search depth of self-play can be an automatic size.
+AUTOMATIC_DEPTH = 7

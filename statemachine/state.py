@@ -43,6 +43,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.search_depth import apply_depth
 from statemachine.settings.templates import Template
 from statemachine.table_copies import SnapshotTableCopies
 from statemachine.types import Needs
@@ -309,6 +310,9 @@ class State:
         self.stored_configs[key] = config
         row = self.sizes.get(self.find_owner_of_sizes(key))
         config = apply_sizes(config, row.sizes if row is not None else None)
+        if root in self.sizes:
+            # Even a branch with its own sizes must play games of the same quality as the runs that it is compared with.
+            config = apply_depth(config, self.sizes[root].sizes.simulations)
         control = self.config_controls.get(root)
         if control is None or not control.paused:
             self.paused_configs.discard(key)

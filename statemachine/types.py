@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from statemachine.feature_levels import (
+    AUTOMATIC_DEPTH,
     BASE_LEVEL,
     GANGS,
     GPU_SHARING_REPORTS,
@@ -390,6 +391,8 @@ class Sizes(Value, frozen=True):
     usable_jobs: Count = 0
     #: Whether training needs all GPUs that can run self-play, so that the two take turns.
     takes_turns: bool = False
+    #: The search depth of self-play.
+    simulations: Annotated[Count, SinceLevel(AUTOMATIC_DEPTH)] = 0
 
 
 class JobProgress(Value, frozen=True):

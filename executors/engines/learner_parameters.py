@@ -289,11 +289,6 @@ PROGRAMS: Mapping[str, tuple[Parameter, ...]] = {
 }
 
 
-def derive_considered_actions(simulations: int) -> int:
-    """Return the usual `considered`. With as many moves as simulations, the search would look only one move ahead."""
-    return min(max(simulations // 2, 4), 16)
-
-
 def _split_option(word: str) -> list[str]:
     return word.split("=", 1) if word.startswith("--") else [word]
 

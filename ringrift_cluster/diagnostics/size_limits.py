@@ -5,6 +5,7 @@ from __future__ import annotations
 from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import DEPTH_PATH, SIMULATIONS
 from statemachine.state import State
 from statemachine.work.window_size import find_memory_capacity
 
@@ -14,6 +15,7 @@ _PATHS_AND_UNITS = {
     STEPS: (STEPS_PATH, "steps per job"),
     GAMES_PER_JOB: ("selfplay.games_per_job", "games"),
     GROUPS_PER_JOB: ("gate.groups_per_job", "groups"),
+    SIMULATIONS: (DEPTH_PATH, "simulations"),
 }
 _FAILURES = {"oom": "ran out of memory", "timeout": "timed out"}
 

@@ -51,6 +51,14 @@ class DurationEstimate(NamedTuple):
     def estimate_duration_ms(self, size: int) -> int:
         return self.start_ms + size * self.work_ms // self.size
 
+    def convert_to_games(self, units_per_game: int) -> DurationEstimate:
+        """Return the estimate in games, if each game has several of the units of this estimate."""
+        return self._replace(
+            work_ms=self.work_ms * units_per_game,
+            run_ms=self.run_ms * units_per_game,
+            largest_size=self.largest_size // units_per_game,
+        )
+
     def estimate_size(self, duration_ms: int) -> int:
         """Return the size of a job with this duration. If start-up takes over half of it, the job lasts longer."""
         work_ms = max(duration_ms - self.start_ms, duration_ms // 2)

@@ -5,6 +5,7 @@ An estimate needs jobs of two sizes, so an occasional job is a probe, which is m
 
 from __future__ import annotations
 
+from statemachine.accounting.depth_scaling import count_units_per_game
 from statemachine.accounting.durations import (
     MIN_SIZE_RATIO,
     DurationEstimate,
@@ -13,8 +14,9 @@ from statemachine.accounting.durations import (
 )
 from statemachine.accounting.program_limits import limit_job_games
 from statemachine.accounting.speed_groups import find_group, find_own_group
-from statemachine.schema.timings import Timing
+from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import read_depth
 from statemachine.state import State
 
 #: A job or a generation grows to at most one in this many of the games that the config has played.
@@ -45,7 +47,7 @@ def count_regular_job_games(state: State, key: str, estimate: DurationEstimate, 
     return limit_job_games(state, key, min(estimate.estimate_size(job_ms), max_games))
 
 
-def choose_job_games(state: State, key: str, config: GameConfig, device: str, node: str, item_seq: int) -> int:
+def choose_job_games(state: State, key: str, config: GameConfig, device: str, node: str, item: Work) -> int:
     """Return the number of games of the next job on a device of a node."""
     selfplay, job_ms = config.selfplay, config.selfplay.job_ms
     if not job_ms and not config.training.is_automatic("games_per_job"):
@@ -54,23 +56,25 @@ def choose_job_games(state: State, key: str, config: GameConfig, device: str, no
     timing = row.selfplay.get(find_group(row, device, node)) if row is not None else None
     if row is None or timing is None:
         return max(selfplay.games_per_job // PROBE_RATIO, 1) if job_ms else selfplay.games_per_job
-    estimate = estimate_duration(timing, get_selfplay_fixed_ms(row))
+    units_per_game = count_units_per_game(row, read_depth(item.spec.params))
+    estimate = estimate_duration(timing, get_selfplay_fixed_ms(row)).convert_to_games(units_per_game)
     games = count_regular_job_games(state, key, estimate, job_ms)
     if job_ms and device in (row.speed_groups or {}) and not find_own_group(row, device, node):
         # The new node may be much slower than the others of its type.
         return max(games // PROBE_RATIO, 1)
     # A probe would delay the first model of a config whose jobs have a fixed number of games so far.
     may_probe = bool(job_ms) or state.totals[key].training_jobs > 0
-    needs_contrast = timing.fixed_ms is None and games < MIN_SIZE_RATIO * timing.smallest.size
-    if may_probe and (needs_contrast or item_seq % PROBE_INTERVAL == 0):
-        return _choose_probe_games(timing, games)
+    smallest_games = timing.smallest.size // units_per_game
+    needs_contrast = timing.fixed_ms is None and games < MIN_SIZE_RATIO * smallest_games
+    if may_probe and (needs_contrast or item.seq % PROBE_INTERVAL == 0):
+        return _choose_probe_games(smallest_games, games)
     return games
 
 
-def _choose_probe_games(timing: Timing, regular_games: int) -> int:
+def _choose_probe_games(smallest_games: int, regular_games: int) -> int:
     if regular_games < 2 * MIN_SIZE_RATIO:
-        return MIN_SIZE_RATIO * max(regular_games, timing.smallest.size)
-    return max(min(regular_games // PROBE_RATIO, timing.smallest.size), 1)
+        return MIN_SIZE_RATIO * max(regular_games, smallest_games)
+    return max(min(regular_games // PROBE_RATIO, smallest_games), 1)
 
 
 def estimate_playing_ms(state: State, key: str, config: GameConfig, device: str, node: str, run_ms: int) -> int:

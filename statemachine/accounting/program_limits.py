@@ -8,6 +8,7 @@ import msgspec
 
 from statemachine.schema.program_limits import ProgramLimits, SizeHistory, SizeLimit
 from statemachine.settings import branches as branch_settings
+from statemachine.settings.search_depth import SIMULATIONS, is_depth_automatic
 from statemachine.state import State
 from statemachine.types import Needs
 
@@ -36,6 +37,8 @@ def get_program_limits(state: State, key: str) -> ProgramLimits:
 
 
 def is_size_automatic(state: State, key: str, size: str) -> bool:
+    if size == SIMULATIONS:
+        return is_depth_automatic(state.stored_configs[key])
     training = state.stored_configs[key].training
     if size != STEPS:
         return training.is_independent and size not in training.fixed_sizes
@@ -59,6 +62,7 @@ def compute_program_checksum(state: State, key: str, size: str) -> int:
         WINDOW_GAMES: [*(step.name for step in config.steps), "training"],
         STEPS: ["training"],
         GAMES_PER_JOB: ["selfplay"],
+        SIMULATIONS: ["selfplay"],
         GROUPS_PER_JOB: ["evaluation"],
     }[size]
     values: list[object] = []

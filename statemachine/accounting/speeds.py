@@ -17,6 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.accounting import job_sizes
+from statemachine.accounting.depth_scaling import convert_to_measured_depth
 from statemachine.accounting.program_limits import limit_job_games
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import SPEED_MEASUREMENT
@@ -89,7 +90,7 @@ def choose_games_per_job(txn: Txn, item: Work, device: str, node: str, sharers: 
         return DEFAULT_GAMES
     selfplay = config.selfplay
     if config.training.is_independent and spec.work_type == "selfplay":
-        games = job_sizes.choose_job_games(txn.state, spec.config, config, device, node, item.seq)
+        games = job_sizes.choose_job_games(txn.state, spec.config, config, device, node, item)
         return limit_job_games(txn.state, spec.config, games)  # The limit also applies to a probe.
     if not selfplay.job_ms:
         return selfplay.games_per_job
@@ -129,7 +130,7 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
         if not duration_ms:
             return
     key = speed_key(job.work_type, job.config, device, sharer_count)
-    speed = games * HOUR_MS // duration_ms
+    speed = convert_to_measured_depth(txn.state, job, games * HOUR_MS // duration_ms)
     row = txn.speeds.get(key)
     if row is None:
         evict_oldest_row_if_table_full(txn.speeds)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from statistics import median_high
 
-from statemachine.accounting.durations import MAX_NODE_SLOWDOWN, measure_slowdowns_percent
-from statemachine.accounting.speed_groups import find_own_group
+from statemachine.accounting.depth_scaling import count_units_per_game, read_job_depth
+from statemachine.accounting.durations import MAX_NODE_SLOWDOWN, estimate_duration, measure_slowdowns_percent
+from statemachine.accounting.speed_groups import find_group, find_own_group
 from statemachine.accounting.speeds import job_device_name
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import ProgressGapHistory
@@ -81,6 +82,18 @@ def _compute_playing_allowance_ms(state: State, job: Job, pace: ProgressGapHisto
     return HANG_FACTOR * silence_ms
 
 
+def compute_search_allowance_ms(state: State, job: Job) -> int:
+    """Return how long self-play of a varying depth may be silent. Its concurrent games can all end with the job."""
+    row = state.timings.get(job.config)
+    if job.work_type != "selfplay" or row is None or not row.simulations:
+        return 0
+    timing = row.selfplay.get(find_group(row, job_device_name(state, job.peer, job.gpus, job.claim), job.peer))
+    config = state.config(job.config)
+    games = job.games or (config.selfplay.games_per_job if config else 0)
+    size = games * count_units_per_game(row, read_job_depth(state, job))
+    return HANG_FACTOR * estimate_duration(timing).estimate_duration_ms(size) if timing else 0
+
+
 def explain_if_hung(state: State, job: Job) -> str:
     """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     if job.rank:
@@ -97,7 +110,7 @@ def explain_if_hung(state: State, job: Job) -> str:
     stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
     pace = state.paces.get(build_progress_history_key(job.work_type, job.config))
     limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
-    if pace is None or not limit or stalled_ms < limit:
+    if pace is None or not limit or stalled_ms < max(limit, compute_search_allowance_ms(state, job)):
         return ""
     if job.work_type == "training" and stalled_ms < _compute_training_allowance_ms(state, job, pace):
         return ""

@@ -12,7 +12,7 @@ results from a lost node are never counted.
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import game_statistics, speeds, spending, usage
+from statemachine.accounting import depth_scaling, game_statistics, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import result_copies
 from statemachine.commands.gangs import ReportMemberReady
@@ -231,6 +231,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         exit_code=cmd.exit_code,
     )
     game_count = cmd.counts.get("games", 0)
+    depth_scaling.update_measured_depth(txn, job)
     speeds.record_job_speed(txn, job, game_count)
     usage.record_job_usage(txn, job, game_count, has_result=True)
     spending.record_job_spending(txn, job)

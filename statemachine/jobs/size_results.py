@@ -18,6 +18,7 @@ from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits, Si
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import SIMULATIONS, read_config_depth, read_depth
 from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.work import chains
@@ -158,6 +159,7 @@ def _get_initial_size(config: GameConfig, name: str) -> int:
         WINDOW_GAMES: training.window_games,
         STEPS: max(training.games_between * training.steps_per_thousand_games // 1_000, 1),
         GAMES_PER_JOB: config.selfplay.games_per_job,
+        SIMULATIONS: read_config_depth(config),
         GROUPS_PER_JOB: config.gate.groups_per_job,
     }[name]
 
@@ -168,6 +170,7 @@ def _measure_automatic_sizes(state: State, work: Work, job: Job) -> dict[str, in
     sizes = {}
     if purpose is Purpose.SELFPLAY:
         sizes[GAMES_PER_JOB] = job.games or 0
+        sizes[SIMULATIONS] = read_depth(params)
     elif purpose in _MATCH_PURPOSES:
         # A node can shorten the retry of a match.
         played_groups = job.counts.get("groups", 0) if job.actual is Actual.SUCCEEDED else 0

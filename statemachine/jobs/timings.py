@@ -8,6 +8,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import speed_groups, speeds
+from statemachine.accounting.depth_scaling import count_units_per_game, read_job_depth
 from statemachine.accounting.durations import (
     MAX_DEVIATION_PERCENT,
     add_sample,
@@ -29,6 +30,7 @@ from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.tallies import total_games
 from statemachine.txn import Txn
+from statemachine.types import MAX_COUNT
 from statemachine.work import chains
 
 GAMES, STEPS = "games", "steps"
@@ -80,7 +82,8 @@ def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, sta
 
 def _add_selfplay_job(txn: Txn, row: PipelineTimings, job: Job) -> PipelineTimings:
     device = speeds.job_device_name(txn.state, job.peer, job.gpus, job.claim)
-    sample = _measure_jobs([job], job.counts[GAMES])
+    games, units_per_game = job.counts[GAMES], count_units_per_game(row, read_job_depth(txn.state, job))
+    sample = _measure_jobs([job], min(games * units_per_game, MAX_COUNT))
     if txn.cluster.supports(SPEED_GROUPS) and _is_measurable(job) and not job.claim:
         row = speed_groups.assign_node_to_group(txn.state, row, device, job.peer, sample)
     group = speed_groups.find_group(row, device, job.peer)
@@ -90,7 +93,7 @@ def _add_selfplay_job(txn: Txn, row: PipelineTimings, job: Job) -> PipelineTimin
     by_group = {name: row.selfplay[name] for _, name in others[1 - MAX_DEVICES :]}
     if timing is not None:
         by_group[group] = timing
-    account = _charge_job(txn, row.selfplay_time, job, sample, start_ms, sample.size)
+    account = _charge_job(txn, row.selfplay_time, job, sample, start_ms, games)
     return replace(row, selfplay=dict(sorted(by_group.items())), selfplay_time=account)
 
 

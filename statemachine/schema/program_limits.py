@@ -77,7 +77,7 @@ class OmissionTrial(Struct, frozen=True, gc=False):
 class ProgramLimits(Struct, frozen=True, gc=False):
     """The limits and the failures of the programs of one config or branch."""
 
-    #: By size: `window_games`, `steps`, `games_per_job` or `groups_per_job`.
+    #: By size: `window_games`, `steps`, `games_per_job`, `groups_per_job` or `simulations`.
     sizes: dict[str, SizeHistory] = {}
     memory: MemoryCapacity | None = None
     #: The largest recent window, and when it was last updated. Retention follows a smaller window only slowly.

@@ -6,7 +6,14 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import OUTPUT_UPLOADS, PROGRAM_LIMITS, SPEED_GROUPS, TRAINING_GPUS, TRAINING_OVERHEAD
+from statemachine.feature_levels import (
+    AUTOMATIC_DEPTH,
+    OUTPUT_UPLOADS,
+    PROGRAM_LIMITS,
+    SPEED_GROUPS,
+    TRAINING_GPUS,
+    TRAINING_OVERHEAD,
+)
 from statemachine.schema.program_limits import ProgramLimits
 from statemachine.versioned_structs import SinceLevel
 
@@ -90,6 +97,8 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     training_node: Annotated[str | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
     #: The GPUs of the jobs in `training`. Unset if they had none.
     training_gpus: Annotated[TrainingGpus | UnsetType, SinceLevel(TRAINING_GPUS)] = UNSET
+    #: The search depth to which the config's self-play speeds refer. If set, sizes in `selfplay` are games times depth.
+    simulations: Annotated[int | UnsetType, SinceLevel(AUTOMATIC_DEPTH)] = UNSET
 
     @property
     def accounts(self) -> tuple[TimeAccount, ...]:

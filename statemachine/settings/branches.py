@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import FIXED_SIZES, fix_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.search_depth import fix_depth
 
 #: The parameter that gives a branch's programs the config to play. It is substituted for `{config}` in templates.
 CONFIG = "config"
@@ -55,6 +56,7 @@ def _apply_overrides_to_config_json(config: str, changes: Mapping[str, str]) -> 
         value["training"].pop(STEPS_SCHEDULE, None)
     if FIXED_SIZES not in changes:
         fix_sizes(value, changes)
+    fix_depth(value, changes)
     return msgspec.json.encode(value, order="sorted").decode()
 
 

@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 
 from statemachine.feature_levels import (
     ADAPTIVE_TRAINING,
+    AUTOMATIC_DEPTH,
     CHAINED_WORK,
     EVALUATION_ONLY_CONFIGS,
     FAIR_SHARE_SETTINGS,
@@ -46,6 +47,8 @@ class Stage(Struct, frozen=True, forbid_unknown_fields=True):
     timeout_ms: Natural = 0
 
 
+#: The deepest search that the built-in programs accept.
+MAX_SIMULATIONS = 4_096
 #: Maps a number of games played to the parameters that apply from that number on.
 ParamsByGames = dict[Annotated[int, Meta(ge=0)], Params]
 #: The fields that the cluster can adjust. `games_per_job` stands for both sizes of a job, including `job_ms`.
@@ -76,6 +79,9 @@ class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
     #: The model that plays the games: the `champion`, or the `newest` model that has passed its baseline check. New
     #: configs of the built-in programs have `newest`.
     played_by: Annotated[Literal["champion", "newest"], SinceLevel(INDEPENDENT_STAGES)] = "champion"
+    #: If not 0, the cluster chooses the search depth of the built-in self-play, from the stage's `simulations` up to
+    #: this number. Setting only `simulations` resets this field to 0.
+    max_simulations: Annotated[int, Meta(ge=0, le=MAX_SIMULATIONS), SinceLevel(AUTOMATIC_DEPTH)] = 0
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True):

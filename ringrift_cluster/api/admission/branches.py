@@ -30,6 +30,7 @@ from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.branches import build_branch_config, changes_model_architecture
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import MAX_DEPTH_PATH, is_depth_automatic
 from statemachine.state import State
 
 CONTROL = "control"
@@ -45,7 +46,8 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
         raise Problem(Code.INVALID, text)
     paths_by_name = _find_paths_of_names(state, config, body.changes)
     values_by_path = {paths_by_name[name]: value for name, value in body.changes.items()}
-    body = replace(body, changes=learner_values.complete_values(ConfigParameters(state, config), values_by_path))
+    stored_parameters = ConfigParameters(state, state.stored_configs[body.parent])
+    body = replace(body, changes=learner_values.complete_values(stored_parameters, values_by_path))
     changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
     branch_config = build_branch_config(body.parent, parent_json, changes)
@@ -212,6 +214,9 @@ def _validate_and_encode_setting_changes(state: State, config: GameConfig, body:
     assert isinstance(changed, GameConfig)  # Every `config/` setting decodes to this type.
     if changed.players != config.players:
         raise Problem(Code.INVALID, f"a branch cannot change `players`; its parent {body.parent} has {config.players}")
+    if MAX_DEPTH_PATH in changes and changed.selfplay.max_simulations and not is_depth_automatic(config):
+        text = f"a branch follows the automatic search depth of its parent, but the depth of {body.parent} is fixed"
+        raise Problem(Code.INVALID, f"{text}; set selfplay.simulations instead of max_simulations")
     if not changed.enabled:
         advice = f"run `ringrift-node configs set {body.parent} enabled=true` to enable both"
         text = "omit enabled=false" if config.enabled else f"its parent is disabled; {advice}"

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.admission import config_limits, config_sizes, learner_values, trainer_resources
+from ringrift_cluster.api.admission import config_depth, config_limits, config_sizes, learner_values, trainer_resources
 from ringrift_cluster.api.admission.config_parameters import (
     ConfigParameters,
 )
@@ -175,6 +175,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
         is_list = isinstance(parameters.values.get(path), list) and isinstance(value, str) and not value.startswith("[")
         values_by_path[path] = [part.strip() for part in value.split(",") if part.strip()] if is_list else value
     requested_paths = list(values_by_path)
+    values_by_path = config_depth.resolve_auto_depth(state, key, config, parameters, values_by_path)
     auto_paths = config_sizes.list_paths_set_to_auto(values_by_path)
     values_by_path = {path: value for path, value in values_by_path.items() if path not in auto_paths}
     values_by_path = learner_values.complete_values(parameters, values_by_path)
@@ -216,6 +217,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     warnings = list_changed_value_warnings(state, new_config, changes)
     warnings += learner_values.check_values_take_effect(new_parameters, paths_by_name)
     warnings += list_pacing_warnings(state, key, config, new_config)
+    warnings += config_depth.list_depth_warnings(new_config, requested_paths)
     return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
 
 

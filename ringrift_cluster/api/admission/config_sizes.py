@@ -12,10 +12,12 @@ from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
 from ringrift_cluster.protocol.configs import ChangedValue
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.errors import Code
 from statemachine.schema.figures import Totals
 from statemachine.settings.automatic_sizes import FIXED_SIZES, SIZE_NAMES, list_sizes_of_paths
 from statemachine.settings.game_configs import GameConfig, SizeName
+from statemachine.settings.search_depth import DEPTH_PATH, apply_depth, is_depth_automatic
 from statemachine.state import State
 from statemachine.work.window import totals_with_shared_games
 from statemachine.work.window_size import count_window_games
@@ -36,11 +38,24 @@ def format_automatic_sizes(state: State, key: str, config: GameConfig) -> dict[s
             count_window_games(state, key, config, totals_with_shared_games(state, key) or Totals(key))
         ),
     }
-    return {path: texts[path] for path in _list_automatic_paths(config) if path in texts}
+    automatic_texts = {path: texts[path] for path in _list_automatic_paths(config) if path in texts}
+    return automatic_texts | _format_search_parameters(state, key)
+
+
+def _format_search_parameters(state: State, key: str) -> dict[str, str]:
+    """Return an automatic depth, and the parameters that this depth has changed, by field path."""
+    config = state.stored_configs[key]
+    if not is_depth_automatic(config):
+        return {}
+    depth = find_current_depth(state, key)
+    changed_params = apply_depth(config, depth).selfplay.stage.params.items() - config.selfplay.stage.params.items()
+    return {DEPTH_PATH: str(depth)} | {f"selfplay.stage.params.{name}": text for name, text in changed_params}
 
 
 def _list_automatic_paths(config: GameConfig) -> list[str]:
     paths = [path for path, size in SIZE_NAMES.items() if config.training.is_automatic(size)]
+    if is_depth_automatic(config):
+        paths.append(DEPTH_PATH)
     has_steps = config.training.steps_per_thousand_games > 0
     return [path for path in paths if has_steps or path != "training.steps_per_thousand_games"]
 
@@ -56,7 +71,7 @@ def choose_implied_values(
     """Return the values that a change of sizes implies, by field path."""
     released_sizes = set(list_sizes_of_paths(auto_paths)).intersection(config.training.fixed_sizes)
     initial_values = state.sizes[key].initial_values if key in state.sizes else {}
-    values = {path: value for path, value in initial_values.items() if SIZE_NAMES[path] in released_sizes}
+    values = {path: value for path, value in initial_values.items() if SIZE_NAMES.get(path) in released_sizes}
     if STOCK in auto_paths and not values.get(STOCK, config.selfplay.stock):
         values[STOCK] = 1  # A stock of 0 stops self-play, even if it is automatic.
     if GAMES_PER_JOB in set_paths and config.training.is_independent:
@@ -114,7 +129,7 @@ def describe_size_changes(
     changes_by_path = {change.path: change for change in changes}
     if old_paths != new_paths:
         changes_by_path.pop(FIXED_SIZES, None)  # The lines of the sizes say the same.
-    for path in SIZE_NAMES:
+    for path in (*SIZE_NAMES, DEPTH_PATH):
         change = changes_by_path.get(path) or ChangedValue(path, texts.get(path), texts.get(path))
         if path in new_paths and (path not in old_paths or path in changes_by_path):
             changes_by_path[path] = replace(change, old=AUTO if path in old_paths else change.old, new=AUTO)

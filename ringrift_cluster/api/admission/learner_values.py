@@ -9,11 +9,11 @@ from executors.engines.learner_parameters import (
     CONSIDERED,
     SIMULATIONS,
     TEMPERATURE,
-    derive_considered_actions,
 )
 from executors.engines.names import BASELINES, ENGINES
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.protocol.base import param_to_string
+from statemachine.settings.search_depth import derive_considered_actions
 
 _GATE_ENGINE_PATH = "gate.stage.params.engine"
 _SELFPLAY_PARAMS = "selfplay.stage.params"

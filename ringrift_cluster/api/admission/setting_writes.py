@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from executors.engines.learner_checks import normalize_values
-from ringrift_cluster.api.admission import config_sizes, learner_values
+from ringrift_cluster.api.admission import config_depth, config_sizes, learner_values
 from ringrift_cluster.api.admission.config_changes import decode_config
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters, flatten_config
 from ringrift_cluster.api.admission.config_warnings import list_changed_value_warnings, list_pacing_warnings
@@ -55,6 +55,7 @@ def _prepare_config_write(state: State, name: str, value: GameConfig) -> Prepare
         return PreparedWrite(config, [])
     stored_config = decode_config(key, setting.value)
     config = config_sizes.fix_changed_sizes(stored_config, config)
+    config = config_depth.fix_changed_depth(stored_config, config)
     return PreparedWrite(config, _list_warnings(state, key, stored_config, config), setting.version)
 
 
@@ -79,6 +80,7 @@ def _list_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> 
         *learner_values.check_values_take_effect(new_parameters, {change.path: change.path for change in changes}),
         *list_pacing_warnings(state, key, old, new),
         *config_sizes.list_automatic_size_warnings(old, new),
+        *config_depth.list_depth_warnings(new, [change.path for change in changes]),
         *_list_new_parameter_warnings(state, old, new),
     ]
 

@@ -38,6 +38,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import FIXED_SIZES, fix_sizes, list_sizes_of_paths
+from statemachine.settings.search_depth import fix_depth
 from statemachine.settings.templates import Template
 
 app = Group(
@@ -166,6 +167,7 @@ def change_setting_fields(
             raise fail(f"{error}.", EXIT_USAGE) from error
         # The node sees only the sizes that differ, but assigning a size its current value must also fix it.
         fix_sizes(value, [path])
+    fix_depth(value, assignments)
     unit_values = list_assigned_setting_values(current.name, value, assignments)
     # The warnings come first, because they may explain why the cluster refuses the value.
     warn_about_unit_values(unit_values)

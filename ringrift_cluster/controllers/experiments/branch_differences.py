@@ -18,7 +18,9 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.search_depth import apply_depth
 from statemachine.state import State
+from statemachine.types import Sizes
 
 #: The field name that is shown for a branch that runs a different code version.
 VERSION = "version"
@@ -40,7 +42,8 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     text = previous_settings[name][0] if name in previous_settings else state.settings[name].value
     config = settings_codec.decode_setting_json(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
-    config = apply_sizes(config, state.sizes[spec.parent].sizes if spec.parent in state.sizes else None)
+    sizes = state.sizes[spec.parent].sizes if spec.parent in state.sizes else Sizes()
+    config = apply_depth(apply_sizes(config, sizes), sizes.simulations)
     overrides = [
         OwnSetting(path, _format_value(new), _format_parent_value(state, branch, config, path))
         for path, new in _decode_overrides(branch)

@@ -35,6 +35,8 @@ from ringrift_cluster.controllers.work_items import (
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
+from statemachine.accounting.depth_scaling import find_current_depth
+from statemachine.accounting.program_limits import find_size_limit
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
@@ -44,6 +46,7 @@ from statemachine.origins import add_item_origin, build_pipeline_origin, has_pur
 from statemachine.reasons import add_reason_code
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import SIMULATIONS, apply_depth, read_depth
 from statemachine.state import State
 from statemachine.types import Input, Needs, ReasonCode
 from statemachine.work import availability
@@ -209,7 +212,21 @@ def _cancel_outdated_items(state: State, key: str, config: GameConfig, model: st
     role = "the champion" if config.selfplay.played_by == "champion" else "the model that plays"
     outdated_reason = f"the item's model is no longer {role}"
     commands += [_cancel_outdated_item(state, name, outdated_reason) for name in outdated_items]
+    deep_items = sorted(_find_items_beyond_depth_limit(state, key).difference(lost_items, outdated_items))
+    depth_reason = "self-play has failed with the item's search depth"
+    commands += [_cancel_outdated_item(state, name, depth_reason) for name in deep_items]
     return commands
+
+
+def _find_items_beyond_depth_limit(state: State, key: str) -> set[str]:
+    """Return the pending items that would fail again, because an item keeps its depth in every attempt."""
+    limit, group = find_size_limit(state, key, SIMULATIONS), state.index.group("selfplay", key)
+    if limit is None or group is None:
+        return set()
+    max_depth = max(limit.size, find_current_depth(state, key))
+    items = (state.work[name] for _, _, name in group.queue)
+    deep_items = (item for item in items if read_depth(item.spec.params) > max_depth)
+    return {item.work for item in deep_items if has_purpose(item, Purpose.SELFPLAY)}
 
 
 def _refill_queue(
@@ -236,13 +253,14 @@ def _refill_queue(
     else:
         params["games"] = str(selfplay.games_per_job)
     inputs = (Input(name="model", digest=model),)
+    stage = apply_depth(state.stored_configs[key], find_current_depth(state, key)).selfplay.stage
     stem = generated_ids.build_selfplay_stem(key)
     commands: list[Command] = []
     for offset in range(1, missing_count + 1):
         # The sequence number increases with every item, so names are never reused.
         number = state.cluster.seq + offset
         name = generated_ids.skip_taken_id(generated_ids.build_numbered_id(stem, number), state.work)
-        item = build_stage_item(name, "selfplay", key, selfplay.stage, params=params, inputs=inputs)
+        item = build_stage_item(name, "selfplay", key, stage, params=params, inputs=inputs)
         origin = build_pipeline_origin(Purpose.SELFPLAY, number=number)
         commands.append(add_item_origin(state.cluster, add_default_inputs(state, item), origin))
     return commands

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
+from statemachine.accounting.depth_scaling import count_units_per_game, find_current_depth
 from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
 from statemachine.accounting.job_sizes import count_regular_job_games
 from statemachine.accounting.speed_groups import find_group
@@ -30,6 +31,7 @@ class SelfplayFleet:
     groups: list[tuple[int, DurationEstimate]]
     #: The number of GPUs with these slots.
     gpus: int
+    capacity: _Capacity
 
     @property
     def slots(self) -> int:
@@ -38,6 +40,17 @@ class SelfplayFleet:
     @property
     def start_ms(self) -> float:
         return sum(slots * estimate.start_ms for slots, estimate in self.groups) / self.slots
+
+    def exclude_rented_machines(self) -> SelfplayFleet:
+        """Return the slots of the machines that the autoscaler has not rented. `gpus` stays the same."""
+        rented_nodes = {name for name, machine in self.state.machines().items() if machine.rented}
+        rented_nodes.update(self.state.rentals.machines)
+        if not rented_nodes:
+            return self
+        slots = {
+            (device, node): count for (device, node), count in self.capacity.slots.items() if node not in rented_nodes
+        }
+        return _measure_fleet(self.state, self.key, replace(self.capacity, slots=slots)) or replace(self, groups=[])
 
     def count_games_in_flight(self, job_ms: int) -> int:
         """Return the games of one job on every slot."""
@@ -129,8 +142,12 @@ def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet
     largest_group = max(sorted(measured_slots), key=measured_slots.__getitem__)
     measured_slots[largest_group] += sum(slots_by_group.values()) - sum(measured_slots.values())
     fixed_ms = get_selfplay_fixed_ms(row)
-    groups = [(slots, estimate_duration(row.selfplay[group], fixed_ms)) for group, slots in measured_slots.items()]
-    return SelfplayFleet(state, key, groups, capacity.gpus)
+    units_per_game = count_units_per_game(row, find_current_depth(state, key))
+    groups = [
+        (slots, estimate_duration(row.selfplay[group], fixed_ms).convert_to_games(units_per_game))
+        for group, slots in measured_slots.items()
+    ]
+    return SelfplayFleet(state, key, groups, capacity.gpus, capacity)
 
 
 def compute_mean_games_per_job(state: State, nodes: NodeCache | None = None) -> dict[str, float]:

@@ -6,6 +6,7 @@
                  of the matches that each generation needs, and the loading of the window. A training job takes all
                  games that are waiting.
     steps        fewer per game if the trainer cannot keep up, down to one sample per position
+    depth        see `search_depth`
     lead         enough games to keep every slot whose games the trainer can use busy while the trainer runs
 
 Measurements are noisy, so a size changes only if its target has moved far from the current value.
@@ -16,9 +17,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
+from ringrift_cluster.controllers.training.search_depth import choose_depth, compute_surplus_factor
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
 from statemachine.accounting.durations import (
@@ -35,6 +39,7 @@ from statemachine.commands.configs import LimitKind, ResizeConfig
 from statemachine.jobs.timings import estimate_training_start_ms
 from statemachine.schema.branches import BranchStatus
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import read_config_depth
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Sizes
 
@@ -79,7 +84,11 @@ def resize_configs(state: State) -> list[Command]:
         if key not in configs or state.find_owner_of_sizes(key) != key:
             continue
         current = state.sizes[key].sizes if key in state.sizes else Sizes()
-        sizes = _choose_sizes(state, key, current, fleet, shares[key])
+        depth = choose_depth(state, key, fleet, shares[key])
+        if depth == current.simulations:
+            sizes = replace(_choose_sizes(state, key, current, fleet, shares[key]), simulations=depth)
+        else:
+            sizes = _change_depth(state, key, current, depth)
         if sizes != current:
             commands.append(ResizeConfig(key, sizes))
     return commands
@@ -95,6 +104,13 @@ def compute_machine_shares(state: State, configs: Mapping[str, GameConfig]) -> d
         uses_gpus = state.resource_needs(config.selfplay.stage).gpus > 0
         weights[uses_gpus][key] = max(configs.get(root, config).weight, 1) * part_of_family
     return {key: weight / sum(pool.values()) for pool in weights.values() for key, weight in pool.items()}
+
+
+def _change_depth(state: State, key: str, current: Sizes, depth: int) -> Sizes:
+    """The other sizes follow in the next round. Until then, the autoscaler must not see the jobs of a deeper search."""
+    own_depth = max(read_config_depth(state.stored_configs[key]), 1)
+    ratio = min((depth or own_depth) / (current.simulations or own_depth), 1)
+    return replace(current, simulations=depth, usable_jobs=math.ceil(current.usable_jobs * ratio))
 
 
 def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, share: float) -> Sizes:
@@ -119,6 +135,10 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     if trainer is not None and trainer.is_limit_known:
         # Self-play that takes turns with training on the same machines needs all of them during its turn.
         usable_jobs = trainer.max_games_per_ms / slot_rate + training_slots
+        if (own_slots := fleet.exclude_rented_machines().slots) < fleet.slots:
+            # The margin of a deeper search must not keep rented machines busy.
+            jobs_at_lowest_depth = usable_jobs / compute_surplus_factor(state, key)
+            usable_jobs = min(usable_jobs, max(share * own_slots - 1, jobs_at_lowest_depth))
     usable_part = min(usable_jobs / fleet.slots, 1)
     games_in_flight = fleet.count_games_in_flight(job_ms)
     games_between = initial_games = config.training.games_between

@@ -67,6 +67,8 @@ class CreatedGame(msgspec.Struct, frozen=True):
     board: BoardReading | None = None
     #: The games that were played to try the module.
     trial: TrialGames | None = None
+    #: The number up to which the cluster raises `simulations`, or 0 if `simulations` is fixed.
+    max_simulations: int = 0
 
 
 def _get_range(parameter: Parameter) -> dict[str, Any]:
@@ -98,7 +100,10 @@ def create_config(
     ] = None,
     simulations: Annotated[
         int | None,
-        Option(help="Simulations per self-play move. Default: 8, or 64 with --gpu.", **_get_range(SIMULATIONS)),
+        Option(
+            help="Simulations per self-play move. Default: automatic, from 8, or from 64 with --gpu.",
+            **_get_range(SIMULATIONS),
+        ),
     ] = None,
     by: By = "cli",
 ) -> None:
@@ -202,7 +207,9 @@ def _create_openspiel_config(
     def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
         defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
         sizes = replace(defaults, **given_sizes)
-        config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu, level=feature_level)
+        config = openspiel_settings.build_openspiel_game_config(
+            facts, sizes, gpu=gpu, level=feature_level, has_fixed_depth=SIMULATIONS.name in given_sizes
+        )
         if feature_level >= NETWORK_GROWTH:
             config = enable_growth(config, sizes, facts.cells)
         return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
@@ -260,6 +267,7 @@ def _create_openspiel_config(
         module=game_module.summarize_module(own_game, project) if own_game else None,
         board=trial.board,
         trial=trial.games,
+        max_simulations=config.selfplay.max_simulations,
     )
     return result, change
 
@@ -344,9 +352,10 @@ def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Ite
     )
     if game.board is not None:
         yield game_trials.format_board(game.board)
+    depth_note = " at first" if game.max_simulations else ""
     yield (
         f"network: {format_count(game.channels, 'channel')}, {format_count(game.blocks, 'block')}; "
-        f"self-play: {format_count(game.simulations, 'simulation')} per move"
+        f"self-play: {format_count(game.simulations, 'simulation')} per move{depth_note}"
     )
     if game.module is not None:
         yield from game_module.format_module_summary(game.module)

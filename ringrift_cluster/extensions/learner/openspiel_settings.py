@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.engines.learner_parameters import CONSIDERED, SCORE_SPAN, derive_considered_actions
+from executors.engines.learner_parameters import CONSIDERED, SCORE_SPAN
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
     TRAINER_TUNING_DEFAULTS,
@@ -15,6 +15,7 @@ from ringrift_cluster.config.settings_profiles import (
     builtin_job_templates,
 )
 from statemachine.feature_levels import (
+    AUTOMATIC_DEPTH,
     INDEPENDENT_STAGES,
     LEARNER_TUNING,
     OPENSPIEL_ARCHITECTURES,
@@ -22,6 +23,7 @@ from statemachine.feature_levels import (
     SUPPORTED_FEATURE_LEVEL,
 )
 from statemachine.settings.game_configs import GameConfig, Stage, count_games_per_group
+from statemachine.settings.search_depth import choose_default_max_depth, derive_considered_actions
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
@@ -71,6 +73,7 @@ def build_openspiel_game_config(
     *,
     gpu: bool = False,
     level: int = SUPPORTED_FEATURE_LEVEL,
+    has_fixed_depth: bool = False,
 ) -> GameConfig:
     """Return the config that trains an OpenSpiel game in a cluster at a feature level."""
     needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=7 * GIB) if gpu else Needs(cpu_slots=1)
@@ -88,6 +91,9 @@ def build_openspiel_game_config(
     if level < INDEPENDENT_STAGES:
         selfplay = replace(config.selfplay, played_by="champion")
         config = replace(config, selfplay=selfplay, training=replace(config.training, pacing="lockstep"))
+    if level >= AUTOMATIC_DEPTH and not has_fixed_depth:
+        selfplay = replace(config.selfplay, max_simulations=choose_default_max_depth(sizes.simulations))
+        config = replace(config, selfplay=selfplay)
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(
         config,

@@ -127,4 +127,4 @@ def _is_unusually_silent(state: State, job: Job) -> bool:
     max_silence_ms: float = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
     if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:
         max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms) if any(job.counts.values()) else math.inf
-    return state.now_ms - job.progress_at_ms > max_silence_ms
+    return state.now_ms - job.progress_at_ms > max(max_silence_ms, hung_jobs.compute_search_allowance_ms(state, job))

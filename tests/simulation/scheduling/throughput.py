@@ -44,6 +44,8 @@ class ProgramCosts:
     positions_per_game: int = 60
     #: Replaces `step_s` for a job with GPUs.
     gpu_step: GpuStepCosts | None = None
+    #: If not 0, `selfplay_game_s` applies to this search depth, and a game takes time in proportion to its depth.
+    simulations: int = 0
 
 
 @dataclass
@@ -151,7 +153,8 @@ class ThroughputSimulation(HealthyFleet):
     def _compute_work_s(self, job: Job) -> float:
         params, costs = get_params_with_job_game_count(self.state.work[job.work], job), self.costs
         if job.work_type == "selfplay":
-            return int(params["games"]) * costs.selfplay_game_s
+            depth_ratio = int(params["simulations"]) / costs.simulations if costs.simulations else 1
+            return int(params["games"]) * costs.selfplay_game_s * depth_ratio
         if job.work_type == "evaluation":
             return int(params["games"]) * costs.match_game_s
         games = sum(self._count_games_by_file(job).values())
