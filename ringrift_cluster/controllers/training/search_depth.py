@@ -32,12 +32,14 @@ def choose_depth(state: State, key: str, fleet: SelfplayFleet, share: float) -> 
     if key in state.branches or not is_depth_automatic(config) or not state.timings[key].simulations:
         return 0
     own_depth, depth = read_config_depth(config), find_current_depth(state, key)
+    lowest_depth = compute_lowest_depth(state, key)
     load = _measure_training_load(state, key, fleet, share)
     if load is not None and not 1 / MAX_DEPTH_MARGIN <= load <= 1:
-        target = DEPTH_MARGIN * load * depth
-        depth = next((rung for rung in DEPTHS if rung >= target), DEPTHS[-1]) if load * depth > own_depth else 0
+        balanced_depth = load * depth
+        rounded_depth = next((value for value in DEPTHS if value >= DEPTH_MARGIN * balanced_depth), DEPTHS[-1])
+        depth = rounded_depth if balanced_depth > lowest_depth else lowest_depth
     working_depth = max(get_size_history(state, key, SIMULATIONS).working_size, own_depth)
-    depth = max(depth, compute_lowest_depth(state, key))
+    depth = max(depth, lowest_depth)
     depth = min(depth, MAX_RISE_FACTOR * working_depth, config.selfplay.max_simulations)
     depth = apply_size_limit(state, key, SIMULATIONS, depth)
     return depth if depth > own_depth else 0
@@ -52,11 +54,10 @@ def compute_lowest_depth(state: State, key: str) -> int:
     return max(depths)
 
 
-def compute_surplus_factor(state: State, key: str) -> float:
-    """Return the factor by which spare machines have deepened a config's search. No machine is rented for that."""
-    if not is_depth_automatic(state.stored_configs[key]):
-        return 1
-    return max(find_current_depth(state, key) / compute_lowest_depth(state, key), 1)
+def is_deepened_by_surplus(state: State, key: str) -> bool:
+    """Return whether spare machines have deepened a config's search. No machine is rented for such a config."""
+    is_automatic = is_depth_automatic(state.stored_configs[key])
+    return is_automatic and find_current_depth(state, key) > compute_lowest_depth(state, key)
 
 
 def _measure_training_load(state: State, key: str, fleet: SelfplayFleet, share: float) -> float | None:

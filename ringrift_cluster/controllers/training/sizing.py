@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
-from ringrift_cluster.controllers.training.search_depth import choose_depth, compute_surplus_factor
+from ringrift_cluster.controllers.training.search_depth import choose_depth, is_deepened_by_surplus
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
 from statemachine.accounting.durations import (
@@ -135,10 +135,6 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     if trainer is not None and trainer.is_limit_known:
         # Self-play that takes turns with training on the same machines needs all of them during its turn.
         usable_jobs = trainer.max_games_per_ms / slot_rate + training_slots
-        if (own_slots := fleet.exclude_rented_machines().slots) < fleet.slots:
-            # The margin of a deeper search must not keep rented machines busy.
-            jobs_at_lowest_depth = usable_jobs / compute_surplus_factor(state, key)
-            usable_jobs = min(usable_jobs, max(share * own_slots - 1, jobs_at_lowest_depth))
     usable_part = min(usable_jobs / fleet.slots, 1)
     games_in_flight = fleet.count_games_in_flight(job_ms)
     games_between = initial_games = config.training.games_between
@@ -162,15 +158,24 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         if usable_part == 1:
             # After machines have left, the games that they played must not stop the remaining machines.
             lead_games = max(lead_games, (min(backlog_games, trainer.max_games) - games_between) / LEAD_MARGIN)
+    settled_jobs = settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots)
     return Sizes(
         job_ms=job_ms,
         games_between=games_between,
         lead_games=_settle(current.lead_games, max(LEAD_MARGIN * lead_games, initial_games)),
         steps_percent=steps_percent,
         groups_per_job=_choose_groups_per_job(state, key, current),
-        usable_jobs=settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
+        usable_jobs=_limit_jobs_to_own_machines(state, key, settled_jobs, fleet, share),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
+
+
+def _limit_jobs_to_own_machines(state: State, key: str, jobs: int, fleet: SelfplayFleet, share: float) -> int:
+    """The margin of a search that spare machines have deepened must not keep rented machines busy."""
+    if not is_deepened_by_surplus(state, key):
+        return jobs
+    own_slots = fleet.exclude_rented_machines().slots
+    return min(jobs, math.ceil(share * own_slots)) if 0 < own_slots < fleet.slots else jobs
 
 
 def _has_training_node_left(state: State, key: str) -> bool:

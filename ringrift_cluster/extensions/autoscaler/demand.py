@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
-from ringrift_cluster.controllers.training.search_depth import compute_surplus_factor
+from ringrift_cluster.controllers.training.search_depth import is_deepened_by_surplus
 from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_selfplay_job_limit,
@@ -200,12 +200,13 @@ class SelfplayDemand:
                 reasons.append(f"self-play of {key} is failing")
             elif failure := find_training_failure(state, key, config):
                 reasons.append(f"{key}: {failure.cause}")
+            elif is_deepened_by_surplus(state, state.find_owner_of_sizes(key)):
+                reasons.append(f"{key} already spends spare machines on a deeper search")
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):
                     # An automatic lead follows the current machines, so only the trainer's speed limits the demand.
                     jobs = get_usable_job_count(state, key, config) or jobs
-                    jobs /= compute_surplus_factor(state, state.find_owner_of_sizes(key))
                 self.jobs[needs] = self.jobs.get(needs, 0) + jobs
                 program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))

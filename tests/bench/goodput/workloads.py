@@ -41,7 +41,7 @@ def build_othello(machine_count: int, start_s: float) -> Workload:
     facts = measure_game_properties("othello")
     sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
     return Workload(
-        openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True),
+        openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True, has_fixed_depth=True),
         openspiel_settings.build_openspiel_job_templates(),
         replace(OTHELLO_COSTS, start_s=start_s),
         game_bytes=4_000,

@@ -31,6 +31,8 @@ GROWING_CONFIG = "tiny_2p"
 DURATION_MINUTES = {"selfplay": 4, "evaluation": 2, "report": 6, "command": 6}
 #: The games or groups for which those durations hold, and the part of them that is start-up.
 USUAL_SIZES, START_SHARE = {"selfplay": 50, "evaluation": 20}, 0.05
+#: The search depth for which the duration of self-play holds.
+USUAL_DEPTH = 8
 #: The sizes of the kinds of outputs that take time on a slow link.
 OUTPUT_BYTES = {"model": 32 * MIB, "rows": 64 * MIB, TRAINING_STATE: 256 * MIB}
 #: The advantage that a biased node gives the weaker player, whatever the real difference is.
@@ -38,7 +40,7 @@ BIASED_ELO = 500
 #: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
 CRASH_CHANCES = (0.4, 0.9)
 START_ERROR = "a shared library is missing"
-MEMORY_ERROR = "the window does not fit into memory"
+MEMORY_ERROR = "the job does not fit into memory"
 #: The parameter that tells the oracle that a user has added an item. The product ignores it.
 USER_MARK = "sent_by_user"
 
@@ -52,6 +54,8 @@ class Programs:
         self.curve = LearningCurve()
         #: The training program of each config, which its branches run too.
         self.trainers: dict[str, Trainer] = {}
+        #: The deepest search that fits into memory.
+        self.max_depth = math.inf
 
     def get_trainer(self, key: str) -> Trainer:
         return self.trainers.get(self._world.state.index.root_config(key), Trainer())
@@ -70,7 +74,7 @@ class Programs:
         size = usual_size = USUAL_SIZES[job.work_type]
         if config is not None and config.training.is_independent:
             size = job.games or int(work.spec.params.get("groups", usual_size))
-        speed = self._world.machines[job.peer].speed
+        speed = self._world.machines[job.peer].speed * (USUAL_DEPTH / read_depth(work))
         return minutes * (START_SHARE + (1 - START_SHARE) * size / usual_size / speed)
 
     def _compute_training_minutes(self, job: Job, work: Work) -> float:
@@ -99,6 +103,8 @@ class Programs:
         """Only an automatic size can be too large. A user who fixes the window chooses a size that fits."""
         state = self._world.state
         work, config = state.work[job.work], state.config(job.config)
+        if job.work_type == "selfplay":
+            return read_depth(work) > self.max_depth
         if job.work_type != "training" or is_from_user(work):
             return False
         if config is None or not config.training.is_automatic("window_games"):
@@ -205,6 +211,10 @@ class Programs:
 
 def is_from_user(work: Work) -> bool:
     return USER_MARK in work.spec.params or bool(work.reproduces)
+
+
+def read_depth(work: Work) -> int:
+    return int(work.spec.params.get("simulations", USUAL_DEPTH))
 
 
 def find_input(work: Work, name: str) -> str:

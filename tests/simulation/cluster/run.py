@@ -19,9 +19,16 @@ from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.pauses import PausingUser
 from tests.simulation.cluster.promotions import PromotingUser
-from tests.simulation.cluster.scenario import CONFIGS, Scenario, draw_trainer, make_stages_independent
+from tests.simulation.cluster.scenario import (
+    CONFIGS,
+    Scenario,
+    draw_trainer,
+    make_depth_automatic,
+    make_stages_independent,
+)
 from tests.simulation.cluster.simulation import Simulation, adapt_product
 from tests.simulation.cluster.submitter import Submitter
+from tests.simulation.cluster.trainers import Workload
 from tests.simulation.cluster.trials import TrialUser
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.users import Users
@@ -82,6 +89,8 @@ class RandomRun(Simulation):
         if scenario.has_independent_stages:
             for key in CONFIGS:
                 config = make_stages_independent(world.rng, world.state.stored_configs[key])
+                if self.programs.trainers[key].workload is Workload.SCHEDULED:
+                    config = make_depth_automatic(config)
                 assert world.request(change_setting(f"config/{key}", config))
         self.pilots.restart_deadlines()
 

@@ -42,6 +42,7 @@ from tests.simulation.cluster.oracle.replacements import ReplacementOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.results import ResultOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
+from tests.simulation.cluster.oracle.search_depth import DepthOracle
 from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
 from tests.simulation.cluster.oracle.sizes import SizeOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
@@ -91,6 +92,7 @@ class Simulation:
         self._learning = LearningOracle(world, programs, training)
         unread_games = UnreadGamesOracle(world)
         sizes = SizeOracle(world, programs)
+        depths = DepthOracle(world)
         self._files = FileOracle(world, training, self._learning, unread_games)
         self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
         self.progress = ProgressOracle(world, training)
@@ -144,6 +146,7 @@ class Simulation:
             self._learning.observe_restore,
             unread_games.observe_restore,
             sizes.observe_restore,
+            depths.observe_restore,
             self._stalls.observe_restore,
             self._transfers.observe_restore,
             self._results.observe_restore,

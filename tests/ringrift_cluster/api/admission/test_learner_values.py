@@ -31,22 +31,22 @@ HEX = ("--openspiel", "hex(board_size=3)")
 class Cluster:
     def __init__(self, voter: FakeVoter, url: str) -> None:
         self.voter = voter
-        self._url = url
+        self.url = url
 
     def run(self, *words: str) -> Any:
-        result = runner.invoke(app, [*words, "--json"], env={"RINGRIFT_API": self._url})
+        result = runner.invoke(app, [*words, "--json"], env={"RINGRIFT_API": self.url})
         assert result.exit_code == 0, f"{result.output} {result.exception}"
         return json.loads(result.stdout)
 
     def read_output(self, command: str) -> str:
-        result = runner.invoke(app, command.split(), env={"RINGRIFT_API": self._url})
+        result = runner.invoke(app, command.split(), env={"RINGRIFT_API": self.url})
         assert result.exit_code == 0, f"{result.output} {result.exception}"
         return result.output
 
     def expect_refusal(self, *words: str) -> str:
         state = self.voter.machine.state
         before = (dict(state.settings), len(state.work), len(state.branches), len(state.plans))
-        result = runner.invoke(app, list(words), env={"RINGRIFT_API": self._url})
+        result = runner.invoke(app, list(words), env={"RINGRIFT_API": self.url})
         assert result.exit_code in (EXIT_REFUSED, EXIT_USAGE), f"{result.output} {result.exception}"
         assert (dict(state.settings), len(state.work), len(state.branches), len(state.plans)) == before
         return result.output

@@ -41,7 +41,7 @@ class SizeOracle:
         match command:
             case CompleteJob(job=name) if state.jobs[name].work_type == "training":
                 self._observe_success(state.jobs[name])
-            case FailJob(job=name, error=error) if error == MEMORY_ERROR:
+            case FailJob(job=name, error=error) if error == MEMORY_ERROR and state.jobs[name].work_type == "training":
                 self._check_memory_failure(state.jobs[name])
             case CancelWork(work=name):
                 for items in self._oversized_items.values():

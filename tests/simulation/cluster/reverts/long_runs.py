@@ -14,7 +14,7 @@ from statemachine.query_results import Reason
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window_size import compute_window_size_in_games
-from tests.simulation.cluster.directed import learning, sizes
+from tests.simulation.cluster.directed import learning, search_depth, sizes
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
@@ -103,6 +103,19 @@ REVERTS = {
                 state.retention.window_multiple * compute_window_size_in_games(config.training, totals.games)
             )
         },
+    ),
+    "deeper-search-rents-machines": Revert(
+        Rule.SIZES,
+        search_depth.deepen_search_on_own_machines,
+        {"ringrift_cluster.extensions.autoscaler.demand.is_deepened_by_surplus": lambda *_: False},
+    ),
+    "rented-machines-deepen-search": Revert(
+        Rule.SIZES,
+        search_depth.slow_down_trainer_of_rented_machines,
+        {f"{CONTROLLERS}.training.selfplay_fleet.SelfplayFleet.exclude_rented_machines": lambda fleet: fleet},
+    ),
+    "failing-search-stays-deep": Revert(
+        Rule.SIZES, search_depth.outgrow_memory_of_search, {"statemachine.jobs.size_results.read_depth": lambda _: 0}
     ),
     "fast-machine-idles-slow-fleet": Revert(
         Rule.PACING,

@@ -1,0 +1,66 @@
+"""The search depth follows the machines that a config has, in virtual time."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+import pytest
+
+from executors.game_rules.openspiel_rules import measure_game_properties
+from ringrift_cluster.extensions.learner import openspiel_settings
+from statemachine.settings.machines import Machine, Rented
+from statemachine.settings.search_depth import read_config_depth
+from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
+from tests.support.state_machine import change_setting
+
+pytestmark = pytest.mark.system
+
+KEY, LOWEST_DEPTH = "othello", 64
+#: At the lowest depth, the trainer can read the games of about one GPU.
+COSTS = ProgramCosts(start_s=10, selfplay_game_s=0.02, match_game_s=0.06, step_s=0.04, simulations=LOWEST_DEPTH)
+
+
+def record_depths(fleet: ThroughputSimulation, minutes: int) -> list[int]:
+    depths = []
+    for _ in range(60 * minutes // fleet.step_s):
+        depths.append(read_config_depth(fleet.state.config(KEY)))
+        fleet.step()
+    assert fleet.refused == []
+    return [depth for depth, _ in groupby(depths)]
+
+
+@pytest.fixture
+def fleet() -> ThroughputSimulation:
+    facts = measure_game_properties(KEY)
+    sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
+    fleet = ThroughputSimulation(COSTS, step_s=6, templates=openspiel_settings.build_openspiel_job_templates())
+    fleet.add_nodes(6, gpu=H100)
+    fleet.set_config(KEY, openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True))
+    depths = record_depths(fleet, 30)
+    assert depths == sorted(depths)
+    assert depths[-1] >= 4 * LOWEST_DEPTH
+    return fleet
+
+
+def test_the_depth_settles_and_falls_when_machines_leave(fleet: ThroughputSimulation) -> None:
+    earlier_s = fleet.spent.work_s["selfplay"]
+    assert len(record_depths(fleet, 40)) == 1
+    assert fleet.spent.work_s["selfplay"] - earlier_s > 0.8 * 20 * 40 * 60
+    assert list(fleet.state.timings[KEY].selfplay) == [H100]
+    fleet.remove_nodes(fleet.names[1:])
+    assert record_depths(fleet, 10)[-1] == LOWEST_DEPTH
+
+
+def test_the_depth_falls_when_other_configs_take_their_share(fleet: ThroughputSimulation) -> None:
+    for key in ("second", "third"):
+        fleet.set_config(key, fleet.state.stored_configs[KEY])
+    depths = record_depths(fleet, 10)
+    assert depths == sorted(depths, reverse=True)
+    assert 2 * depths[-1] <= depths[0]
+
+
+def test_rented_machines_neither_deepen_the_search_nor_get_its_jobs(fleet: ThroughputSimulation) -> None:
+    for name in fleet.add_nodes(6, gpu=H100):
+        fleet.apply(change_setting(f"machine/{name}", Machine(rented=Rented("h100", 200, 0))))
+    assert len(record_depths(fleet, 10)) == 1
+    assert fleet.state.sizes[KEY].sizes.usable_jobs <= 6 * 4
