@@ -53,7 +53,7 @@ def test_a_depth_that_a_user_sets_is_fixed(cluster: Cluster, command, key, expec
 
 @pytest.mark.parametrize("level", [AUTOMATIC_DEPTH - 1, AUTOMATIC_DEPTH])
 def test_a_write_of_the_whole_setting_fixes_only_a_changed_depth(cluster: Cluster, level: int) -> None:
-    url = f"{cluster.url}/v1/settings/config/hex"
+    url = f"{cluster.url}/settings/config/hex"
     headers = {"Ringrift-Feature-Level": str(level), "Content-Type": "application/json"}
     for params, expected in (({"opening_plies": "1"}, 64), ({"simulations": "12"}, 12)):
         with urlopen(Request(url, headers=headers)) as response:

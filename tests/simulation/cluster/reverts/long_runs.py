@@ -115,7 +115,9 @@ REVERTS = {
         {f"{CONTROLLERS}.training.selfplay_fleet.SelfplayFleet.exclude_rented_machines": lambda fleet: fleet},
     ),
     "failing-search-stays-deep": Revert(
-        Rule.SIZES, search_depth.outgrow_memory_of_search, {"statemachine.jobs.size_results.read_depth": lambda _: 0}
+        Rule.SIZES,
+        search_depth.outgrow_memory_of_search,
+        {"statemachine.accounting.program_limits.find_size_limit": lambda *_: None},
     ),
     "fast-machine-idles-slow-fleet": Revert(
         Rule.PACING,
