@@ -1,7 +1,8 @@
-"""Simulates games per hour against the number of GPUs: python -m tests.bench.fleet_scaling [--chart FILE]
+"""Simulates searched positions against the number of GPUs: python -m tests.bench.fleet_scaling [--chart FILE]
 
 The real controllers run one Othello config with the defaults of `configs create --gpu`, in virtual time, without a
 GPU. The machines have one H100 and 32 cores each, and the durations of jobs are the estimates in `OTHELLO_COSTS`.
+The figures cover the last hour of a run, and only the games that training has read.
 """
 
 from __future__ import annotations
@@ -9,12 +10,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from statistics import mean
 from typing import NamedTuple
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
-from statemachine.feature_levels import INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL
+from statemachine.commands.jobs import CompleteJob
+from statemachine.schema.jobs import Job
+from statemachine.settings.search_depth import read_config_depth, read_depth
 from tests.simulation.scheduling.step_costs import OTHELLO_STEP_COSTS
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
@@ -28,35 +30,72 @@ OTHELLO_COSTS = ProgramCosts(
     gpu_step=OTHELLO_STEP_COSTS,
     read_game_s=0.8 / 3_333,
     save_s=2,
+    simulations=64,
 )
-#: The feature level whose defaults a config has, by its pacing.
-LEVELS = {"independent": SUPPORTED_FEATURE_LEVEL, "lockstep": INDEPENDENT_STAGES - 1}
+HOUR_S, STEP_S = 3_600, 4
 
 
 class Throughput(NamedTuple):
-    #: The games that training has read, per hour from the start to the moment at which it took the last of them.
     games_per_hour: float
+    searched_positions_per_hour: float
     samples_per_position: float
-    bottleneck: str
+    #: The search depths of the whole run, in order.
+    depths: list[int]
 
 
-def simulate_othello(gpus: int, pacing: str, hours: float, seed: int) -> Throughput:
-    facts, level = measure_game_properties("othello"), LEVELS[pacing]
-    sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True, level=level)
-    simulation = ThroughputSimulation(
-        OTHELLO_COSTS, seed=seed, templates=openspiel_settings.build_openspiel_job_templates()
-    )
-    simulation.add_nodes(gpus, gpu=H100)
-    simulation.set_config(KEY, openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True, level=level))
-    simulation.run(hours * 3_600)
-    state = simulation.state
-    trainings = [item for item in state.work.values() if item.spec.work_type == "training" and item.finished_at_ms]
-    games = sum(simulation.trained_files.values())
-    bottleneck = simulation.find_bottleneck(KEY)
+class TrainedTotals(NamedTuple):
+    """What training has read up to the end of one of its jobs."""
+
+    at_s: int
+    games: int
+    searched_positions: int
+    samples: int
+
+
+class OthelloFleet(ThroughputSimulation):
+    def __init__(self, seed: int) -> None:
+        templates = openspiel_settings.build_openspiel_job_templates()
+        super().__init__(OTHELLO_COSTS, seed=seed, step_s=STEP_S, templates=templates)
+        self.depths: list[int] = []
+        self.history = [TrainedTotals(0, 0, 0, 0)]
+        self._depth_by_file: dict[str, int] = {}
+
+    def step(self) -> None:
+        super().step()
+        depth = read_config_depth(self.state.configs()[KEY])
+        if self.depths[-1:] != [depth]:
+            self.depths.append(depth)
+        if self.samples > self.history[-1].samples:
+            files = self.trained_files
+            searches_per_ply = sum(games * self._depth_by_file[digest] for digest, games in files.items())
+            searched_positions = searches_per_ply * self.costs.positions_per_game
+            self.history.append(TrainedTotals(self.elapsed_s, sum(files.values()), searched_positions, self.samples))
+
+    def _games(self, job: Job) -> CompleteJob:
+        result = super()._games(job)
+        depth = read_depth(self.state.work[job.work].spec.params)
+        self._depth_by_file |= {file.digest: depth for file in result.outputs}
+        return result
+
+
+def simulate_othello(gpus: int, hours: int, seed: int, *, has_fixed_depth: bool) -> Throughput:
+    facts = measure_game_properties("othello")
+    sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
+    config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True, has_fixed_depth=has_fixed_depth)
+    fleet = OthelloFleet(seed)
+    fleet.add_nodes(gpus, gpu=H100)
+    fleet.set_config(KEY, config)
+    fleet.run((hours - 1) * HOUR_S)
+    first = fleet.history[-1]
+    fleet.run(HOUR_S)
+    fleet.run_until(lambda: fleet.history[-1] != first)
+    last = fleet.history[-1]
+    measured_hours, games = (last.at_s - first.at_s) / HOUR_S, last.games - first.games
     return Throughput(
-        games * 3_600_000 / max(item.created_at_ms for item in trainings),
-        simulation.samples / games / OTHELLO_COSTS.positions_per_game,
-        bottleneck.kind if bottleneck else "",
+        games / measured_hours,
+        (last.searched_positions - first.searched_positions) / measured_hours,
+        (last.samples - first.samples) / games / OTHELLO_COSTS.positions_per_game,
+        fleet.depths,
     )
 
 
@@ -65,11 +104,11 @@ def draw_chart(gpu_counts: Sequence[int], rates: Mapping[str, Sequence[float]], 
 
     figure = Figure(figsize=(7, 3.6), layout="constrained")
     axes = figure.subplots()
-    for pacing, games_per_hour in rates.items():
-        axes.plot(gpu_counts, [rate / 1e6 for rate in games_per_hour], marker="o", label=f"pacing = {pacing}")
-    axes.set_xscale("log", base=2)
-    axes.set_xticks(gpu_counts, [str(count) for count in gpu_counts])
-    axes.set(xlabel="Simulated H100 GPUs", ylabel="Million games per hour", title="One Othello config (simulated)")
+    for mode, positions_per_hour in rates.items():
+        axes.plot(gpu_counts, [rate / 1e9 for rate in positions_per_hour], marker="o", label=f"{mode} search depth")
+    axes.set_xticks(gpu_counts)
+    axes.set_title("One Othello config (simulated)")
+    axes.set(xlabel="Simulated H100 GPUs", ylabel="Billion searched positions per hour")
     axes.set_ylim(bottom=0)
     axes.grid(alpha=0.3)
     axes.legend()
@@ -78,24 +117,23 @@ def draw_chart(gpu_counts: Sequence[int], rates: Mapping[str, Sequence[float]], 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gpus", type=int, nargs="+", default=[1, 2, 4, 8, 16, 32])
-    parser.add_argument("--hours", type=float, default=1, help="virtual hours of each run, from an empty cluster")
-    parser.add_argument("--seeds", type=int, default=5, help="the number of runs that each figure averages")
+    parser.add_argument("--gpus", type=int, nargs="+", default=[1, 2, 4, 16, 50])
+    parser.add_argument("--hours", type=int, default=3, help="virtual hours of each run, from an empty cluster")
+    parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--chart", type=Path, help="write a chart to this PNG file")
     options = parser.parse_args()
-    if min(*options.gpus, options.seeds) < 1 or options.hours < 0.25:
-        parser.error("--gpus and --seeds must be at least 1, and --hours at least 0.25")
-    print("| GPUs | Pacing | Games per hour | Range | Samples per position | Limited by |\n|--:|---|--:|--:|--:|---|")
-    rates: dict[str, list[float]] = {pacing: [] for pacing in LEVELS}
+    if min(*options.gpus, options.hours) < 1:
+        parser.error("--gpus and --hours must be at least 1")
+    print("| GPUs | Depth | Games per hour | Billion searched positions per hour | Samples per position | Depths |")
+    print("|--:|---|--:|--:|--:|---|")
+    rates: dict[str, list[float]] = {"automatic": [], "fixed": []}
     for gpus in options.gpus:
-        for pacing in LEVELS:
-            runs = [simulate_othello(gpus, pacing, options.hours, seed) for seed in range(1, options.seeds + 1)]
-            run_rates = [run.games_per_hour for run in runs]
-            rates[pacing].append(mean(run_rates))
+        for mode, mode_rates in rates.items():
+            run = simulate_othello(gpus, options.hours, options.seed, has_fixed_depth=mode == "fixed")
+            mode_rates.append(run.searched_positions_per_hour)
             print(
-                f"| {gpus} | {pacing} | {mean(run_rates):,.0f} | {min(run_rates):,.0f} to {max(run_rates):,.0f} "
-                f"| {mean(run.samples_per_position for run in runs):.1f} "
-                f"| {', '.join(sorted({run.bottleneck for run in runs}))} |",
+                f"| {gpus} | {mode} | {run.games_per_hour:,.0f} | {run.searched_positions_per_hour / 1e9:.2f} "
+                f"| {run.samples_per_position:.1f} | {', '.join(map(str, run.depths))} |",
                 flush=True,
             )
     if options.chart:

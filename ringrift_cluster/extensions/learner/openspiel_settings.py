@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from executors.engines.learner_parameters import CONSIDERED, SCORE_SPAN
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
+    GPU_BATCH_SIZE,
     TRAINER_TUNING_DEFAULTS,
     TRAINING_RAM_BYTES,
     PipelineHyperparameters,
@@ -223,8 +224,8 @@ def _choose_first_architecture_defaults(facts: OpenSpielGameProperties, *, gpu: 
         games_between=_count_games(facts, window_positions // 8, max_games=20_000),
         window_games=_count_games(facts, window_positions, max_games=160_000),
         window_growth=0,
-        steps=1000 * facts.plies * SAMPLES_PER_POSITION // 512 + 1,
-        batch_size=512,
+        steps=1000 * facts.plies * SAMPLES_PER_POSITION // GPU_BATCH_SIZE + 1,
+        batch_size=GPU_BATCH_SIZE,
         learning_rates={
             0: "0.002",
             _count_games(facts, 5_000_000): "0.001",
