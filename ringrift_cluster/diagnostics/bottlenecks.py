@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
-from ringrift_cluster.controllers.training.selfplay_limits import (
-    fills_cluster,
-    get_usable_job_count,
+from ringrift_cluster.controllers.training.selfplay_fleet import (
+    SelfplayFleet,
+    compute_mean_games_per_job,
+    measure_selfplay_fleets,
 )
+from ringrift_cluster.controllers.training.selfplay_limits import fills_cluster
 from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
+from ringrift_cluster.diagnostics.training_advice import advise_on_more_gpus, advise_on_search_factor
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit
@@ -88,11 +92,21 @@ class BottleneckFinder:
         else:
             limit = limit or _describe_small_window(state, key, config)
             limit = limit or _describe_fixed_sizes(state, key, config, idle_text)
-            limit = limit or _describe_training(state, key, config, idle_text, own_slots)
+            limit = limit or _describe_training(state, key, config, idle_text, own_slots, self._fleets.get(key))
             limit = limit or _describe_startup(state, key, config, machine_time)
         if limit is None and machine_time is not None:
             limit = BottleneckKind.SELFPLAY, "self-play", "more machines would play more games"
-        return Bottleneck(*limit, machine_time) if limit is not None else None
+        if limit is None:
+            return None
+        kind, summary, advice = limit
+        surplus_machines = self._nodes.get_surplus(state).machine_counts.get(key, 0)
+        if surplus_machines:
+            summary += f" ({format_count(surplus_machines, 'surplus machine')})"
+        return Bottleneck(kind, summary, advice, machine_time, surplus_machines)
+
+    @cached_property
+    def _fleets(self) -> dict[str, SelfplayFleet]:
+        return measure_selfplay_fleets(self._state, self._nodes)
 
     def _count_idle_slots(self, needs: Needs) -> int:
         if needs not in self._idle_slots:
@@ -210,7 +224,9 @@ def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: I
     return f"to let the cluster choose, run {command}" if values else ""
 
 
-def _describe_training(state: State, key: str, config: GameConfig, idle_text: str, slots: float) -> _Limit | None:
+def _describe_training(
+    state: State, key: str, config: GameConfig, idle_text: str, slots: float, fleet: SelfplayFleet | None
+) -> _Limit | None:
     usable_jobs = get_usable_job_count(state, key, config)
     if 0 < usable_jobs < slots:
         summary = f"training, which can use the games of {usable_jobs} of its {slots:.0f} slots"
@@ -222,9 +238,11 @@ def _describe_training(state: State, key: str, config: GameConfig, idle_text: st
         if find_size_limit(state, key, size):
             reason = describe_size_limits(state, key, config)[path]
             return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
-    uses_gpus = state.resource_needs(config.training.stage).gpus > 0
-    faster_training = "train on several GPUs" if uses_gpus else "make training faster"
-    advice = f"{faster_training}, or spend the spare machines on better games, with a deeper search or a larger network"
+    remedies = []
+    if fleet is not None:
+        remedies.append(advise_on_search_factor(state, key, config, fleet, slots))
+        remedies.append(advise_on_more_gpus(state, key, config, fleet))
+    advice = "; ".join(filter(None, remedies)) or "only faster training would use more games"
     automatic_sizes = _advise_automatic_sizes(state, key, config, ("window_games", "steps_per_thousand_games"))
     return BottleneckKind.TRAINING, summary, "; ".join(filter(None, (advice, automatic_sizes)))
 

@@ -32,6 +32,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
     needs = state.resource_needs(stage) if stage is not None else Needs(gpus=int(is_training))
     nodes = get_node_cache(state)
     nodes.refresh(state, everywhere=True)
+    is_packed = stage is not None and bool(nodes.get_surplus(state).positions)
 
     def find_offer(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
@@ -41,9 +42,8 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
                 peer,
                 jobs,
             )
-        return nodes.for_work.compute_offer(
-            state, build_node_requirements(state, work_type, config, needs, template), peer, jobs
-        )
+        demand = build_node_requirements(state, work_type, config, needs, template)
+        return nodes.for_work.compute_offer(state, demand._replace(is_packed=is_packed), peer, jobs)
 
     ranking = []
     for peer in state.peers.values():

@@ -41,6 +41,7 @@ REMEDIES = {
     "peer_left": "restart the node",
     "disk": "free disk space on the node",
 }
+SURPLUS_TEXT = "is surplus, because the other nodes play all the games that training can use"
 
 T = TypeVar("T")
 
@@ -78,11 +79,14 @@ class NodeRestrictions(NamedTuple):
 
 
 def find_node_restrictions(state: State, item: Work) -> NodeRestrictions:
-    barred_nodes = get_node_cache(state).for_work.get_barred_nodes(state, item)
+    nodes = get_node_cache(state)
+    barred_nodes = nodes.for_work.get_barred_nodes(state, item)
     barred = {
         name: Obstacle("barred", f"{name} does not get the item, because {reason}")
         for name, reason in barred_nodes.items()
     }
+    for name in nodes.list_barred_surplus_nodes(state, item):
+        barred.setdefault(name, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
     return NodeRestrictions(barred, find_suspended_nodes(state, item))
 
 

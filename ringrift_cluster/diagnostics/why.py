@@ -22,6 +22,7 @@ from ringrift_cluster.diagnostics.input_transfers import (
     find_output_upload_obstacle,
 )
 from ringrift_cluster.diagnostics.node_survey import (
+    SURPLUS_TEXT,
     NodeRestrictions,
     NodeSurvey,
     SchedulingForecast,
@@ -369,10 +370,12 @@ class SchedulingExplainer:
         )
 
     def _is_node_taken(self, node: str, key: str) -> bool:
-        """Return whether a node is about to get another config's item, or is finishing its jobs for a reservation."""
+        """Return whether a node is about to get another config's item, or is kept free on purpose."""
         assignment = self._forecast.assignment_by_node.get(node)
         if assignment is None:
-            return node in self._forecast.next_pass.awaited_trainers
+            next_pass = self._forecast.next_pass
+            is_left_idle = key in next_pass.surplus.machine_counts and node in next_pass.surplus.paid_nodes
+            return is_left_idle or node in next_pass.awaited_trainers
         work, is_reserved = assignment
         is_making_room = is_reserved and bool(self._state.index.live_jobs_of(node))
         return is_making_room or self._state.work[work].spec.config != key
@@ -412,6 +415,8 @@ class SchedulingExplainer:
                 if config.enabled:
                     wait = self.pipelines.explain_idle_stage(key, "selfplay")
                     idle_reasons.append(Obstacle("no_work", f"{key}: {wait.sentence}"))
+            if name in self._forecast.next_pass.surplus.positions:
+                idle_reasons.insert(0, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
             if not idle_reasons:
                 text += "; run `ringrift-node configs show` to see the next step of each config"
                 idle_reasons.append(Obstacle("no_work", text))

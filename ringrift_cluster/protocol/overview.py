@@ -120,6 +120,9 @@ class Bottleneck(Struct, frozen=True):
     advice: str
     #: Null until the config has trained a model at feature level 6.
     machine_time: MachineTimeShares | None = None
+    #: The number of machines that could play this config's games, but that no config needs. Several configs can count
+    #: the same machine.
+    surplus_machines: int = 0
 
 
 class ConfigOverview(Struct, frozen=True, kw_only=True):

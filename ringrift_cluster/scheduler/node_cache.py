@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import operator
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from ringrift_cluster.scheduler.fair_share import (
     FairShareBalance,
     RunningJobUsage,
@@ -30,14 +32,16 @@ from ringrift_cluster.scheduler.node_selection import (
     is_overloaded,
 )
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
+from ringrift_cluster.scheduler.surplus import Surplus, find_surplus, is_packed_item
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
+from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
 
-#: How long config shares and GPU sharing limits are cached. Both are derived from finished jobs and gating matches.
+#: How long config shares, GPU sharing limits and the surplus are cached. All of them change slowly.
 CACHE_TTL_MS = 10_000
 #: Maximum number of nodes whose job capacity is computed in one pass.
 MAX_NODES_COUNTED_PER_PASS = 1_000
@@ -58,7 +62,11 @@ class NodeCache:
 
     def __init__(self) -> None:
         self.for_work: NodeOfferCache[NodeRequirements] = NodeOfferCache(
-            build_node_offer_calculator(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
+            build_node_offer_calculator(
+                self._get_max_jobs_per_gpu,
+                lambda size: self._gpu_ranges.get(size),
+                lambda name: self._surplus.positions.get(name, 0),
+            )
         )
         self.for_reservations: NodeOfferCache[ReservationRequirements] = NodeOfferCache(
             compute_reservation_offer, requires_all_nodes=True
@@ -80,6 +88,9 @@ class NodeCache:
         #: The settings that the cached values were computed from, and the time of that computation.
         self._settings: tuple[object, ...] = ()
         self._refreshed_at_ms = 0
+        self._surplus = Surplus()
+        #: The nodes that were schedulable when the surplus was computed, or None if the surplus has expired.
+        self._surplus_basis: set[str] | None = None
 
     def refresh(self, state: State, *, everywhere: bool = False) -> None:
         """Start a scheduling pass by updating the nodes that have changed since the previous pass."""
@@ -132,6 +143,26 @@ class NodeCache:
                 )
         return targets
 
+    def get_surplus(self, state: State) -> Surplus:
+        """Return the surplus as of the last `refresh`, and make the offers for packed work follow it."""
+        if self._surplus_basis != self.for_work.peers.keys():
+            self._surplus_basis = set(self.for_work.peers)
+            previous_positions = self._surplus.positions
+            self._surplus = find_surplus(state, partial(self.get_selfplay_job_capacities, state))
+            changes = previous_positions.items() ^ self._surplus.positions.items()
+            self.for_work.invalidate_offers(sorted({name for name, _ in changes}))
+        return self._surplus
+
+    def list_barred_surplus_nodes(self, state: State, item: Work) -> Collection[str]:
+        """Return the paid surplus nodes if an item can wait for a needed node. One job per hour would keep them."""
+        needed_nodes = self._surplus.needed_nodes.get((item.spec.work_type, item.spec.config), ())
+        if not self._surplus.paid_nodes or not needed_nodes or not is_packed_item(item):
+            return ()
+        if state.now_ms - item.ready_at_ms >= STARVATION_THRESHOLD_MS:
+            return ()
+        can_wait = any(self.for_work.could_run_item(state, name, item) for name in needed_nodes)
+        return self._surplus.paid_nodes if can_wait else ()
+
     def _store_node(self, state: State, name: str, entry: _CachedNode) -> None:
         if name in self._nodes:
             self._remove_node(name)
@@ -165,6 +196,7 @@ class NodeCache:
             return
         self._settings = settings
         self._refreshed_at_ms = state.now_ms
+        self._surplus_basis = None
         self._config_weights = weights
         self._gpu_ranges = gpu_ranges
         shares = compute_config_shares(compute_config_priorities(state))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, Protocol, TypeVar
@@ -84,6 +84,8 @@ class NodeRequirements(NamedTuple):
     board_size: int = 0
     #: The required programs that are missing on at least one node.
     missing_programs: tuple[str, ...] = ()
+    #: Whether surplus nodes come last; see `surplus`.
+    is_packed: bool = False
 
 
 def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
@@ -201,6 +203,10 @@ class NodeOfferCache(Generic[D]):
         """Discard all cached rankings. Call this after the scheduling rules have changed."""
         self._rankings.clear()
 
+    def invalidate_offers(self, names: Iterable[str]) -> None:
+        for name in names:
+            self._invalidate_node(name)
+
     def store_node(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
         """Add or update a schedulable node and its jobs."""
         self.peers[name] = peer
@@ -266,6 +272,16 @@ class NodeOfferCache(Generic[D]):
             and name not in self.get_barred_nodes(state, item)
             and name not in find_nodes_where_program_failed(state, item)
         )
+
+    def could_run_item(self, state: State, name: str, item: Work, jobs: Sequence[Job] = ()) -> bool:
+        """Return whether a node is trusted, and would have room for a work item if it ran only these jobs."""
+        if name not in self.peers:
+            return False
+        spec, needs = item.spec, state.resource_needs(item.spec)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        if find_placement_obstacle(self.peers[name], spec.work_type, needs, jobs, state.limits, missing_programs):
+            return False
+        return self.is_node_trusted(state, name, item)
 
     def find_best_allocation(
         self, state: State, demand: D, item: Work, excluded: Collection[str] = ()
@@ -374,12 +390,14 @@ class NodeOfferCache(Generic[D]):
 
 
 def build_node_offer_calculator(
-    get_max_jobs: Callable[[str], int], get_gpu_range: Callable[[int], GpuPowerRange | None]
+    get_max_jobs: Callable[[str], int],
+    get_gpu_range: Callable[[int], GpuPowerRange | None],
+    get_surplus_position: Callable[[str], int],
 ) -> OfferFunction[NodeRequirements]:
     """Return a function that computes a node's offer for work that has no reservation.
 
     `get_max_jobs` returns the maximum number of jobs for a GPU name. `get_gpu_range` returns the preferred GPUs for a
-    board size.
+    board size. `get_surplus_position` returns 0 for a node that is needed.
     """
 
     def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
@@ -390,8 +408,9 @@ def build_node_offer_calculator(
         ):
             return None
         is_loaded = is_overloaded(peer)
+        position = get_surplus_position(peer.peer) if demand.is_packed else 0
         if not needs.gpus:
-            return NodeOffer((), (), (is_loaded, bool(peer.facts.gpus), 0))
+            return NodeOffer((), (), (position, is_loaded, bool(peer.facts.gpus), 0))
 
         job_counts: dict[str, int] = defaultdict(int)
         for job in jobs:
@@ -417,7 +436,8 @@ def build_node_offer_calculator(
             total_jobs += job_counts[uuid]
             total_mismatch += mismatch[uuid]
             total_power += power[uuid]
-        return NodeOffer(gpus, (), (total_jobs, is_loaded, total_mismatch, -total_power), suits=not total_mismatch)
+        cost = position, total_jobs, is_loaded, total_mismatch, -total_power
+        return NodeOffer(gpus, (), cost, suits=not total_mismatch)
 
     return compute_offer
 

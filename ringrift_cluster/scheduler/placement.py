@@ -39,6 +39,7 @@ from ringrift_cluster.scheduler.node_selection import (
 )
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
+from ringrift_cluster.scheduler.surplus import is_packed_item
 from ringrift_cluster.scheduler.training_placement import (
     find_best_reservation,
     needs_more_resources,
@@ -171,6 +172,8 @@ class SchedulingPass:
         nodes = get_node_cache(state)
         nodes.refresh(state, everywhere=everywhere)
         self.balance = nodes.build_fair_share_balance(state)
+        self._nodes = nodes
+        self.surplus = nodes.get_surplus(state)
         self._offers = nodes.for_work
         self._reservation_offers = nodes.for_reservations
         #: The items that did not fit on any node, most urgent first.
@@ -198,7 +201,8 @@ class SchedulingPass:
         self.served_first = set(self.allocations)
 
     def _keep_room_for_training(self, key: str, config: GameConfig) -> None:
-        room = list_room_for_next_training(self.state, key, config, has_surplus=False)
+        has_surplus = bool(self.surplus.machine_counts.get(key))
+        room = list_room_for_next_training(self.state, key, config, has_surplus=has_surplus)
         if not room:
             return
         # Training waits for these stages, so they may use its room.
@@ -282,13 +286,21 @@ class SchedulingPass:
         demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template)
         if demand in unmet:
             return None
+        offer_demand = demand
         if demand.needs.nodes == 1:
-            allocation = self._offers.find_best_allocation(self.state, demand, item)
+            if self.surplus.positions and is_packed_item(item):
+                offer_demand = demand._replace(is_packed=True)
+            allocation = self._offers.find_best_allocation(self.state, offer_demand, item)
+            if allocation is not None and self._must_leave_node_idle(item, allocation.peer.peer):
+                return None
         else:
             allocation = gang_selection.find_best_gang_allocation(self.state, self._offers, demand, item)
-        if allocation is None and not self._are_only_barred_nodes_free(demand, item):
+        if allocation is None and not self._are_only_barred_nodes_free(offer_demand, item):
             unmet.add(demand)
         return allocation
+
+    def _must_leave_node_idle(self, item: Work, node: str) -> bool:
+        return node in self.surplus.paid_nodes and node in self._nodes.list_barred_surplus_nodes(self.state, item)
 
     def _are_only_barred_nodes_free(self, demand: NodeRequirements, item: Work) -> bool:
         """Return whether a work item was refused free nodes that other items with the same demand may use."""

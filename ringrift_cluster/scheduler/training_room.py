@@ -17,9 +17,8 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.chains import find_originating_training_item
-from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_item_obstacle, find_placement_obstacle
+from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_item_obstacle
 from statemachine.work.gang_members import list_gang_members
-from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.window import totals_with_shared_games
 
 
@@ -84,23 +83,14 @@ def may_keep_room(
     if not all(offers.is_node_trusted(state, job.peer, state.work[job.work]) for job in room):
         return False
 
-    def fits_beside(item: Work, node: str, jobs: Sequence[Job]) -> bool:
-        spec = item.spec
-        needs = state.resource_needs(spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-        obstacle = find_placement_obstacle(
-            offers.peers[node], spec.work_type, needs, jobs, state.limits, missing_programs
-        )
-        return obstacle is None and offers.is_node_trusted(state, node, item)
-
     def list_training_jobs(node: str) -> list[Job]:
         jobs = [*offers.get_node_jobs(node), *room]
         return [job for job in jobs if job.peer == node and job.work_type in WHOLE_GPU_TYPES]
 
     for item in _iter_ready_queue_heads(state):
-        if item.work in served_items or not any(fits_beside(item, job.peer, ()) for job in room):
+        if item.work in served_items or not any(offers.could_run_item(state, job.peer, item) for job in room):
             continue
-        if not any(fits_beside(item, node, list_training_jobs(node)) for node in offers.peers):
+        if not any(offers.could_run_item(state, node, item, list_training_jobs(node)) for node in offers.peers):
             return False
     return True
 

@@ -39,9 +39,19 @@ def assign_node_to_group(
         return row
     groups = row.speed_groups or {}
     group_by_node = groups.get(device, {}) | {node: _choose_group(row, device, node, sample)}
+    if own_group and group_by_node[node] != own_group and _may_have_surplus_nodes(state, row.config):
+        # The program may have changed. Idle nodes would keep the old speed, and so never seem to be needed.
+        group_by_node = {
+            name: group for name, group in group_by_node.items() if group != own_group or state.index.live_jobs_of(name)
+        }
     groups = groups | {device: dict(sorted(group_by_node.items()))}
     # A node that replaces an equally fast node inherits its timing, so the departed nodes are removed last.
     return forget_departed_nodes(state, _replace_groups(row, dict(sorted(groups.items()))))
+
+
+def _may_have_surplus_nodes(state: State, key: str) -> bool:
+    row = state.sizes.get(state.find_owner_of_sizes(key))
+    return row is not None and row.sizes.usable_jobs > 0
 
 
 def _choose_group(row: PipelineTimings, device: str, node: str, sample: JobSample) -> str:

@@ -7,11 +7,12 @@ assumed other jobs than the rest, the limit would leave machines idle.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
+from ringrift_cluster.scheduler.surplus import sort_nodes_for_packing
 from statemachine.accounting.depth_scaling import count_units_per_game, find_current_depth
 from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
 from statemachine.accounting.job_sizes import count_regular_job_games
@@ -32,6 +33,8 @@ class SelfplayFleet:
     #: The number of GPUs with these slots.
     gpus: int
     capacity: _Capacity
+    #: The slots of each node and device type, with the duration of a job there.
+    nodes: Sequence[tuple[str, int, DurationEstimate]] = ()
 
     @property
     def slots(self) -> int:
@@ -70,6 +73,34 @@ class SelfplayFleet:
         """Return the mean rate of the slots that training leaves, or of all slots if training leaves none."""
         taken_slots = training_slots if training_slots < self.slots else 0
         return self.estimate_games_per_ms(job_ms, taken_slots) / (self.slots - taken_slots)
+
+    def count_slots_for_rate(self, games_per_ms: float, job_ms: int, training_slots: float, share: float) -> float:
+        """Return the slots for training and for this rate of self-play, on the machines that are not surplus.
+
+        The mean speed of all machines would give too few slots if the cheapest machines are slow.
+        """
+        mean_rate = self.estimate_games_per_slot_ms(job_ms, training_slots)
+        slot_count = games_per_ms / mean_rate + training_slots
+        if len(self.groups) == 1 or slot_count >= share * self.slots:
+            return slot_count
+        slot_count, missing_rate = training_slots, games_per_ms
+        estimate_slot_rate = cache(partial(self._estimate_slot_rate, job_ms=job_ms))
+        for _, slots, estimate in self._sort_nodes_for_packing():
+            taken_slots = min(training_slots, share * slots)
+            training_slots -= taken_slots
+            slot_rate = estimate_slot_rate(estimate)
+            playing_slots = min(share * slots - taken_slots, missing_rate / slot_rate)
+            slot_count += playing_slots
+            missing_rate -= playing_slots * slot_rate
+        return slot_count + missing_rate / mean_rate
+
+    def _sort_nodes_for_packing(self) -> list[tuple[str, int, DurationEstimate]]:
+        state = self.state
+        needs = state.resource_needs(state.stored_configs[self.key].selfplay.stage)
+        capacities = {name: slots for name, slots, _ in self.nodes}
+        names = sort_nodes_for_packing(state, capacities, needs, [state.timings[self.key].training_node or ""])
+        positions = {name: position for position, name in enumerate(names)}
+        return sorted(self.nodes, key=lambda node: positions[node[0]])
 
     def estimate_games_per_machine_ms(self, job_ms: int) -> float:
         """Return the mean rate of one GPU, or of one slot if self-play needs no GPU."""
@@ -133,8 +164,9 @@ def _count_capacity(state: State, nodes: NodeCache, needs: Needs) -> _Capacity:
 def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet | None:
     row = state.timings[key]
     slots_by_group: dict[str, int] = defaultdict(int)
-    for (device, node), slots in capacity.slots.items():
-        slots_by_group[find_group(row, device, node)] += slots
+    node_groups = [(node, slots, find_group(row, device, node)) for (device, node), slots in capacity.slots.items()]
+    for _, slots, group in node_groups:
+        slots_by_group[group] += slots
     measured_slots = {group: slots for group, slots in slots_by_group.items() if group in row.selfplay}
     if not measured_slots:
         return None
@@ -143,11 +175,13 @@ def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet
     measured_slots[largest_group] += sum(slots_by_group.values()) - sum(measured_slots.values())
     fixed_ms = get_selfplay_fixed_ms(row)
     units_per_game = count_units_per_game(row, find_current_depth(state, key))
-    groups = [
-        (slots, estimate_duration(row.selfplay[group], fixed_ms).convert_to_games(units_per_game))
-        for group, slots in measured_slots.items()
-    ]
-    return SelfplayFleet(state, key, groups, capacity.gpus, capacity)
+    estimates = {
+        group: estimate_duration(row.selfplay[group], fixed_ms).convert_to_games(units_per_game)
+        for group in measured_slots
+    }
+    groups = [(slots, estimates[group]) for group, slots in measured_slots.items()]
+    nodes = [(node, slots, estimates.get(group, estimates[largest_group])) for node, slots, group in node_groups]
+    return SelfplayFleet(state, key, groups, capacity.gpus, capacity, nodes)
 
 
 def compute_mean_games_per_job(state: State, nodes: NodeCache | None = None) -> dict[str, float]:

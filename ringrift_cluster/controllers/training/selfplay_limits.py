@@ -14,6 +14,7 @@ from ringrift_cluster.controllers.obstacles import (
 )
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure, is_export_failing
 from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
+from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine import generated_ids, queries
 from statemachine.accounting.program_limits import get_program_limits
 from statemachine.evaluation.elo import describe_if_target_elo_reached
@@ -68,12 +69,6 @@ def compute_selfplay_job_limit(
         return StageObstacle(Wait.STAGE, cause, remedy, awaited_stage="training")
     limit = math.ceil((ahead_games - waiting_games) / games_per_job)
     return min(limit, get_usable_job_count(state, key, config) or limit)
-
-
-def get_usable_job_count(state: State, key: str, config: GameConfig) -> int:
-    """Return the number of concurrent self-play jobs whose games training can use, or 0 if no such limit applies."""
-    row = state.sizes.get(state.find_owner_of_sizes(key))
-    return row.sizes.usable_jobs if row is not None and config.training.is_automatic("ahead_games") else 0
 
 
 def count_games_waiting_for_training(state: State, key: str, config: GameConfig) -> int:

@@ -134,7 +134,7 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     usable_jobs = math.inf
     if trainer is not None and trainer.is_limit_known:
         # Self-play that takes turns with training on the same machines needs all of them during its turn.
-        usable_jobs = trainer.max_games_per_ms / slot_rate + training_slots
+        usable_jobs = fleet.count_slots_for_rate(trainer.max_games_per_ms, job_ms, training_slots, share)
     usable_part = min(usable_jobs / fleet.slots, 1)
     games_in_flight = fleet.count_games_in_flight(job_ms)
     games_between = initial_games = config.training.games_between

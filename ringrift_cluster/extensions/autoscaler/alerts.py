@@ -226,6 +226,10 @@ def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
         f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
         f"unused the longest with `ringrift-node fleet terminate {name}`"
     )
+    if state.autoscaling.enabled and state.autoscaling.failed_checks:
+        advice += (
+            "; to return idle machines automatically, run `ringrift-node settings change autoscaling failed_checks=0`"
+        )
     yield IDLE_MACHINES.build_alert(len(idle), text, advice, waited_ms=waited_ms)
 
 

@@ -15,12 +15,10 @@ from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.search_depth import is_deepened_by_surplus
 from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
-from ringrift_cluster.controllers.training.selfplay_limits import (
-    compute_selfplay_job_limit,
-    get_usable_job_count,
-)
+from ringrift_cluster.controllers.training.selfplay_limits import compute_selfplay_job_limit
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
+from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling

@@ -48,11 +48,15 @@ from statemachine.settings import Controller
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
 from statemachine.types import Input, Needs, VoterInfo
+from tests.ringrift_cluster.extensions.autoscaler.rented_site import L4
+from tests.simulation.scheduling.rented_fleet import RentedFleet
 from tests.simulation.scheduling.test_failing_stages import FailingFleet, build_chained_config
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
+from tests.support.extensions import collect_all_alerts
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, GrowingFleet
 from tests.support.memory_replica import MemoryReplica
+from tests.support.slow_trainers import SLOW_TRAINER_KEY, add_large_node, start_slow_gpu_trainer
 from tests.support.stage_states import build_fleet_with_one_config, fail_job, fail_training_permanently, run_until_job
 from tests.support.staged_pipelines import STORAGE_NODE, StatefulPipeline
 from tests.support.state_machine import change_setting
@@ -670,6 +674,28 @@ def test_fixed_sizes(connect: Connect, kind: str, sizes: str, costs: ProgramCost
     assert not list_commands(operator.read_overview().bottleneck.advice)
 
 
+def test_idle_rented_machines_are_returned_after_the_advice_of_their_alert(connect: Connect) -> None:
+    fleet = RentedFleet(ProgramCosts(2, 1, 0.1), [L4], failed_checks=5, min_nodes=1)
+    fleet.add_rented_machines(2, L4)
+    fleet.run(3_700)
+    (alert,) = (alert for alert in collect_all_alerts(fleet.state) if alert.kind == "idle_machines")
+    connect(fleet).follow(alert.sentence, choice="settings")
+    fleet.run_until(lambda: len(fleet.cloud.machines) == 1, max_s=900)
+
+
+@follows(advise_on_more_gpus=1)
+def test_several_gpus_are_advised_once_a_node_has_them(connect: Connect) -> None:
+    simulation = start_slow_gpu_trainer()
+    operator = connect(simulation, SLOW_TRAINER_KEY)
+    bottleneck = operator.read_overview().bottleneck
+    assert "training.gpus" not in bottleneck.advice
+    assert f"{bottleneck.surplus_machines} surplus machines" in operator.run("status")
+    add_large_node(simulation, gpu_count=4)
+    operator.follow(operator.read_overview().bottleneck.advice, choice=f"configs set {SLOW_TRAINER_KEY} training.gpus")
+    simulation.run_until(lambda: any(len(job.gpus) == 4 for job in simulation.state.jobs.values()))
+    assert "training.gpus" not in operator.read_overview().bottleneck.advice
+
+
 @pytest.mark.parametrize(("change", "kind"), [("training.pacing=lockstep", "lockstep"), ("selfplay.stock=1", "sizes")])
 def test_no_change_of_the_parent_is_advised_for_a_value_of_the_branch(connect: Connect, change: str, kind: str) -> None:
     operator = connect(build_fleet_with_one_config(KEY, "independent", slots=16))
@@ -696,6 +722,7 @@ ADVICE_MARKERS = (
     "TrainingWaitReason(",
     " Bottleneck(",
     "def find_stall",
+    "def advise_on_more_gpus",
     "def advise_on_enabling_replacement",
     "def describe_withheld_promotion",
     "def suggest_game_files_to_remove",

@@ -47,6 +47,7 @@ from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
 from tests.simulation.cluster.oracle.sizes import SizeOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
+from tests.simulation.cluster.oracle.surplus import SurplusOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
 from tests.simulation.cluster.oracle.unread_games import UnreadGamesOracle
@@ -108,6 +109,7 @@ class Simulation:
         self._growth = GrowthOracle(world, programs)
         self._pacing = PacingOracle(world, training)
         self._idleness = IdlenessOracle(world)
+        SurplusOracle(world)
         self._alerts = AlertsOracle(world)
         self._announcements = AnnouncementOracle(world)
         self._stalls = StallOracle(world)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.peers import RemovePeer
 from statemachine.feature_levels import SPEED_GROUPS
+from statemachine.types import Sizes
 from tests.support.state_machine import CONFIG, complete_job
 from tests.support.timed_jobs import JOB_MS, START_MS, TimedPipeline
 
@@ -28,6 +30,16 @@ def test_the_first_job_of_a_slow_node_is_not_much_too_long() -> None:
     pipeline = TimedPipeline(CPU_NODES)
     pipeline.measure_nodes(a=20)
     assert pipeline.play("b", 200) < 1.5 * JOB_MS
+
+
+@pytest.mark.parametrize(("usable_jobs", "measured_nodes"), [(0, "abc"), (2, "ab")])
+def test_idle_nodes_are_measured_again_if_the_program_may_have_changed(usable_jobs: int, measured_nodes: str) -> None:
+    pipeline = TimedPipeline(CPU_NODES)
+    pipeline.measure_nodes(a=20, b=20, c=20)
+    pipeline.cluster.apply_steps(ResizeConfig(CONFIG, Sizes(usable_jobs=usable_jobs)))
+    pipeline.start("selfplay", "b")
+    pipeline.play("a", 100)
+    assert list(pipeline.timings.speed_groups["cpu"]) == list(measured_nodes)
 
 
 def test_a_node_rejoins_its_group_after_a_slow_period() -> None:

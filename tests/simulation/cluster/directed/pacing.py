@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine import settings
+from statemachine.settings.game_configs import Stage
+from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config
+from tests.simulation.cluster.trainers import Trainer, Workload
+from tests.simulation.cluster.units import MINUTE_MS
 from tests.support.state_machine import change_setting
 
 
-def _add_independent_config(run: DirectedRun, **sizes: int) -> None:
-    config = build_game_config(nodes=1, promote="test", has_stages=False)
+def _add_independent_config(run: DirectedRun, *, has_stages: bool = False, **sizes: object) -> None:
+    config = build_game_config(nodes=1, promote="test", has_stages=has_stages)
     selfplay = replace(config.selfplay, played_by="newest", stock=1)
     training = replace(config.training, pacing="independent", **sizes)
     run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, selfplay=selfplay, training=training)))
@@ -24,6 +30,37 @@ def add_machines(run: DirectedRun) -> None:
     for name in ("gpu-2", "gpu-3", "gpu-4"):
         run.add_node(Machine(name, build_facts(name, gpus=1)))
     run.run_for(minutes=45)
+
+
+def pay_for_surplus_machines(run: DirectedRun) -> None:
+    """The paid machines are the fastest, but the free machines play enough games."""
+    run.start_cluster(gpu_nodes=0)
+    for name in ("own-1", "own-2", "own-3", "own-4"):
+        run.add_node(Machine(name, build_facts(name, gpus=4)))
+    for name in ("paid-1", "paid-2", "paid-3", "paid-4"):
+        run.add_node(Machine(name, build_facts(name, gpus=1, gpu_model="A100")))
+        run.send(change_setting(f"machine/{name}", settings.Machine(price_per_hour="2")))
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
+    _add_independent_config(run, steps_per_thousand_games=2_000)
+    run.wait_for_models(1)
+    run.run_for(minutes=100)
+    run.world.machines[run.wait_for_running_job("selfplay").peer].power_off()
+    run.require_new_models()
+
+
+def train_on_only_large_machine(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=3)
+    run.add_node(Machine("large", build_facts("large", gpus=2, gpu_model="A100")))
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
+    stage = Stage("train", needs=Needs(gpus=2), priority=100)
+    _add_independent_config(run, has_stages=True, stage=stage, steps_per_thousand_games=3_000)
+    run.wait_for_models(5)
+    jobs = [job for job in run.state.jobs.values() if job.work_type == "training"]
+    for job in jobs[-3:]:
+        (preprocessing,) = run.state.work[job.work].spec.depends_on
+        waited_ms = job.granted_at_ms - run.state.work[preprocessing].finished_at_ms
+        if waited_ms > MINUTE_MS:
+            run.world.findings.report(Rule.PACING, f"{job.work} waited {waited_ms // 1_000} s for its only node")
 
 
 def collapse_training(run: DirectedRun) -> None:

@@ -186,8 +186,12 @@ class RecoveryOracle:
         state = self._world.state
         nodes = [name for name in state.peers if is_healthy_gpu_node(self._world, name)]
         nodes = [name for name in nodes if self._runs_only_selfplay(name)]
-        assignments = SchedulingForecast(state).assignment_by_node if nodes else {}
+        if not nodes:
+            return []
+        forecast = SchedulingForecast(state)
+        assignments = forecast.assignment_by_node
         taken_nodes = {node for node, (name, _) in assignments.items() if state.work[name].spec.config != key}
+        taken_nodes.update(node for node, trainer in forecast.next_pass.awaited_trainers.items() if trainer != key)
         return [name for name in nodes if name not in taken_nodes]
 
     def _is_stopped(self, key: str, jobs: list[Job]) -> bool:

@@ -7,6 +7,7 @@ from statistics import mean
 
 from ringrift_cluster.controllers.training.selfplay_limits import count_games_waiting_for_training
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.scheduler.surplus import Surplus
 from statemachine.accounting.durations import estimate_duration
 from statemachine.accounting.job_sizes import count_regular_job_games
 from statemachine.jobs.timings import MAX_TRAINING_START_MS
@@ -14,7 +15,7 @@ from statemachine.query_results import Reason
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window_size import compute_window_size_in_games
-from tests.simulation.cluster.directed import learning, search_depth, sizes
+from tests.simulation.cluster.directed import learning, pacing, search_depth, sizes
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
@@ -123,6 +124,16 @@ REVERTS = {
         Rule.PACING,
         sizes.add_fast_machine_to_slow_fleet,
         {f"{CONTROLLERS}.training.selfplay.compute_mean_games_per_job": _average_jobs_of_all_device_types},
+    ),
+    "surplus-machines-look-busy": Revert(
+        Rule.SPENDING,
+        pacing.pay_for_surplus_machines,
+        {"ringrift_cluster.scheduler.node_cache.find_surplus": lambda *_: Surplus()},
+    ),
+    "self-play-takes-the-trainers-room": Revert(
+        Rule.PACING,
+        pacing.train_on_only_large_machine,
+        {"ringrift_cluster.scheduler.placement.list_room_for_next_training": lambda *_, **__: []},
     ),
     "fixed-steps-count-as-start-up": Revert(
         Rule.SIZES,

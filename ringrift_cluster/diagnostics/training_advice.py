@@ -1,0 +1,63 @@
+"""Says how a config can use more machines while training is its limit."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
+from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
+from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
+from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training
+from ringrift_cluster.scheduler.surplus import get_usable_job_count
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.work.eligibility import find_placement_obstacle
+
+#: A smaller factor is within the error of the number of usable jobs.
+MIN_SEARCH_FACTOR = 1.3
+#: The numbers of GPUs that are recommended for a trainer, best first.
+GPU_COUNTS = (4, 2)
+
+
+def advise_on_search_factor(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
+    """Return how much longer a game may take until self-play needs all of a config's slots, or an empty string."""
+    usable_jobs = get_usable_job_count(state, key, config)
+    training_slots = count_slots_taken_by_training(state, config, fleet)
+    factor = (slots - training_slots) / max(usable_jobs - training_slots, 1)
+    if not usable_jobs or factor < MIN_SEARCH_FACTOR:
+        return ""
+    return f"for better games at the same rate, let self-play search {factor:.1f} times as many positions per move"
+
+
+def advise_on_more_gpus(state: State, key: str, config: GameConfig, fleet: SelfplayFleet) -> str:
+    """Return how to train on more GPUs if the program and a node allow that, or else an empty string."""
+    stage = config.training.stage
+    needs, template = state.resource_needs(stage), state.template(stage.template)
+    if template is None or not needs.gpus or needs.nodes > 1 or is_set_by_branch(state, key, "training.stage.needs"):
+        return ""
+    is_builtin = runs_builtin_program(template, "training")
+    if is_builtin:
+        # Only a default batch grows with the GPUs, and more GPUs do not shorten the step of a small batch.
+        has_default_batch = stage.params.get("batch_size") == str(GPU_BATCH_SIZE * needs.gpus)
+        gains_from_gpus = has_default_batch and config.training.is_automatic("steps_per_thousand_games")
+    else:
+        gains_from_gpus = any("{nproc}" in argument or "{gpu_count}" in argument for argument in template.argv)
+    gpu_count = _choose_gpu_count(state, config, fleet) if gains_from_gpus else 0
+    if not gpu_count:
+        return ""
+    if is_builtin:
+        return f"to train faster, {describe_config_change(state, key, 'training.gpus', str(gpu_count))}"
+    return f"to train faster, set gpus = {gpu_count} in the needs of the training program"
+
+
+def _choose_gpu_count(state: State, config: GameConfig, fleet: SelfplayFleet) -> int:
+    """Return a larger number of GPUs that one node has the memory for, and that leaves self-play as many, or 0."""
+    needs = state.resource_needs(config.training.stage)
+    for gpu_count in GPU_COUNTS:
+        if gpu_count <= needs.gpus or 0 < fleet.gpus < 2 * gpu_count:
+            continue
+        larger_needs = replace(needs, gpus=gpu_count, ram_bytes=needs.ram_bytes * gpu_count // needs.gpus)
+        nodes = (node for node in state.peers.values() if len(node.facts.gpus) >= gpu_count)
+        if any(find_placement_obstacle(node, "training", larger_needs, (), state.limits) is None for node in nodes):
+            return gpu_count
+    return 0
