@@ -32,12 +32,13 @@ from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.schema.figures import Totals
 from statemachine.schema.timings import PipelineTimings
-from statemachine.schema.work import WorkStatus
+from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.automatic_sizes import list_sizes_of_paths
 from statemachine.settings.game_configs import GameConfig, SizeName
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Needs
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.training_nodes import find_previous_node
 from statemachine.work.window import totals_with_shared_games
 from statemachine.work.window_size import count_window_games
 
@@ -182,13 +183,25 @@ def _is_mostly_startup(machine_time: MachineTimeShares | None) -> bool:
 def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit | None:
     item = state.work.get(obstacle.work)
     waited_ms = state.now_ms - item.ready_at_ms if item and item.status is WorkStatus.PENDING else 0
-    if not obstacle.is_fault and waited_ms <= MAX_TRAINING_WAIT_MS:
+    max_wait_ms = MAX_TRAINING_WAIT_MS
+    if item is not None and _may_await_previous_node(state, item):
+        max_wait_ms = max(max_wait_ms, state.timing.yield_after_ms)
+    if not obstacle.is_fault and waited_ms <= max_wait_ms:
         return None
     return (
         BottleneckKind.TRAINING,
         f"training, because {obstacle.cause}",
         obstacle.remedy or "the pipeline tries again by itself",
     )
+
+
+def _may_await_previous_node(state: State, item: Work) -> bool:
+    """While self-play continues, training waits for a whole job on the node that has its files, at no cost."""
+    key, config = item.spec.config, state.config(item.spec.config)
+    if config is None or not config.training.is_independent or item.spec.work_type != "training":
+        return False
+    has_queued_selfplay = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) > 0
+    return has_queued_selfplay and find_previous_node(state, key, config, "training") is not None
 
 
 def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:
