@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.bench.goodput.simulation import KEY
-from tests.bench.goodput.workloads import WORKLOADS, build_othello, build_project
+from tests.bench.goodput.workloads import WORKLOADS, Workload, build_othello, build_project
 from tests.simulation.generations.simulation import MAX_STEP_S
 from tests.simulation.scheduling.mixed_fleet import FAST_SPEED, SLOW_SPEED, Measurement, MixedFleet
 
@@ -82,15 +82,21 @@ def test_generations_grow_to_hide_the_loading_of_a_large_window() -> None:
     assert 100 < training.load_ms / 1_000 < 0.06 * selfplay_s
 
 
+def build_trainer_near_its_limit() -> Workload:
+    """With this duration of a step, the trainer can just use the games of 28 slow machines."""
+    workload = build_othello(3, START_S)
+    return replace(workload, costs=replace(workload.costs, step_s=0.005, gpu_step=None))
+
+
 def test_a_trainer_that_barely_keeps_up_leaves_no_machine_idle() -> None:
-    fleet = MixedFleet(build_othello(3, START_S), "gpu types")
+    fleet = MixedFleet(build_trainer_near_its_limit(), "gpu types")
     fleet.add_machines(28, SLOW_SPEED)
     fleet.run(MATURING_S)
     measure_busy_fleet(fleet, 8_000)
 
 
 def test_a_trainer_that_falls_slightly_behind_is_the_bottleneck() -> None:
-    fleet = MixedFleet(replace(build_othello(3, START_S), max_training_games=150_000), "gpu types")
+    fleet = MixedFleet(replace(build_trainer_near_its_limit(), max_training_games=150_000), "gpu types")
     fleet.add_machines(27, SLOW_SPEED)
     fleet.run(2 * MATURING_S)
     for _ in range(4):
