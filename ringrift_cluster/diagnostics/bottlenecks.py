@@ -21,7 +21,11 @@ from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
-from ringrift_cluster.diagnostics.training_advice import advise_on_more_gpus, advise_on_search_factor
+from ringrift_cluster.diagnostics.training_advice import (
+    advise_on_automatic_depth,
+    advise_on_more_gpus,
+    advise_on_search_factor,
+)
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
@@ -252,7 +256,9 @@ def _describe_training(
             reason = describe_size_limits(state, key, config)[path]
             return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
     remedies = []
-    if fleet is not None:
+    if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, fleet, slots)):
+        remedies.append(depth_advice)
+    elif fleet is not None:
         remedies.append(advise_on_search_factor(state, key, config, fleet, slots))
         remedies.append(advise_on_more_gpus(state, key, config, fleet))
     advice = "; ".join(filter(None, remedies)) or "only faster training would use more games"

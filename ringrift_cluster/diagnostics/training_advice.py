@@ -6,10 +6,14 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
+from ringrift_cluster.controllers.training.search_depth import can_use_spare_machines
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
 from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training
+from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
-from statemachine.settings.game_configs import GameConfig
+from statemachine.feature_levels import AUTOMATIC_DEPTH
+from statemachine.settings.game_configs import MAX_SIMULATIONS, GameConfig
+from statemachine.settings.search_depth import DEPTH_PATH, is_depth_automatic, read_config_depth
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
 
@@ -17,6 +21,26 @@ from statemachine.work.eligibility import find_placement_obstacle
 MIN_SEARCH_FACTOR = 1.3
 #: The numbers of GPUs that are recommended for a trainer, best first.
 GPU_COUNTS = (4, 2)
+
+
+def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
+    """Return how the built-in search comes to use the spare machines, or an empty string if it cannot use them."""
+    depth = read_config_depth(config)
+    is_builtin = runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay")
+    if not is_builtin or not 0 < depth < MAX_SIMULATIONS or not state.cluster.supports(AUTOMATIC_DEPTH):
+        return ""
+    own_slots = slots * fleet.exclude_rented_machines().slots / fleet.slots
+    has_surplus = 0 < MIN_SEARCH_FACTOR * get_usable_job_count(state, key, config) <= own_slots
+    if key in state.branches or not has_surplus or not can_use_spare_machines(config):
+        return ""
+    if not is_depth_automatic(config):
+        return f"for better games, {describe_config_change(state, key, 'selfplay.simulations', 'auto')}"
+    if reason := describe_size_limits(state, key, config).get(DEPTH_PATH):
+        return f"give self-play more memory or time; it gets {reason}"
+    if depth < config.selfplay.max_simulations:
+        return f"the search deepens by itself, and now has {depth:,} simulations"
+    max_depth = str(min(4 * depth, MAX_SIMULATIONS))
+    return f"for better games, {describe_config_change(state, key, 'max_simulations', max_depth)}"
 
 
 def advise_on_search_factor(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:

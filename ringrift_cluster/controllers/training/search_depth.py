@@ -13,6 +13,7 @@ from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
 from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.accounting.program_limits import apply_size_limit, get_size_history
+from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import SIMULATIONS, is_depth_automatic, read_config_depth
 from statemachine.state import State
 
@@ -60,11 +61,16 @@ def is_deepened_by_surplus(state: State, key: str) -> bool:
     return is_automatic and find_current_depth(state, key) > compute_lowest_depth(state, key)
 
 
+def can_use_spare_machines(config: GameConfig) -> bool:
+    """Return whether a deeper search would get more jobs. With a fixed number, it would only play fewer games."""
+    return config.training.is_automatic("ahead_games") and config.training.is_automatic("stock")
+
+
 def _measure_training_load(state: State, key: str, fleet: SelfplayFleet, share: float) -> float | None:
     """Return the balanced depth divided by the current depth, or None while the trainer's limit is unknown."""
     config, totals = state.stored_configs[key], state.totals[key]
-    if not config.training.is_automatic("ahead_games") or not config.training.is_automatic("stock"):
-        return 0  # These sizes can keep self-play off the spare machines.
+    if not can_use_spare_machines(config):
+        return 0
     steps_percent = throughput.compute_min_steps_percent(state, config, totals)
     trainer = throughput.measure_trainer(state, key, config, totals, steps_percent)
     if trainer is None or not trainer.is_limit_known:

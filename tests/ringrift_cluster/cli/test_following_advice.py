@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import dataclasses
 import json
 import re
 import shlex
@@ -681,6 +682,19 @@ def test_idle_rented_machines_are_returned_after_the_advice_of_their_alert(conne
     (alert,) = (alert for alert in collect_all_alerts(fleet.state) if alert.kind == "idle_machines")
     connect(fleet).follow(alert.sentence, choice="settings")
     fleet.run_until(lambda: len(fleet.cloud.machines) == 1, max_s=900)
+
+
+@follows(advise_on_automatic_depth=2)
+@pytest.mark.parametrize("max_depth", [0, 8])
+def test_a_deeper_search_uses_the_surplus(connect: Connect, max_depth: int) -> None:
+    simulation = start_slow_gpu_trainer()
+    simulation.costs = dataclasses.replace(simulation.costs, simulations=8)
+    operator = connect(simulation, SLOW_TRAINER_KEY)
+    values = f"selfplay.engine=gumbel-mcts selfplay.simulations=8 max_simulations={max_depth}"
+    operator.run(f"configs set {SLOW_TRAINER_KEY} {values}")
+    operator.follow(operator.read_overview().bottleneck.advice)
+    assert list_commands(operator.read_overview().bottleneck.advice) == []
+    simulation.run_until(lambda: len(simulation.list_live_jobs()) >= len(simulation.names), max_s=900)
 
 
 @follows(advise_on_more_gpus=1)

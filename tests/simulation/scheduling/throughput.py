@@ -153,7 +153,9 @@ class ThroughputSimulation(HealthyFleet):
     def _compute_work_s(self, job: Job) -> float:
         params, costs = get_params_with_job_game_count(self.state.work[job.work], job), self.costs
         if job.work_type == "selfplay":
-            depth_ratio = int(params["simulations"]) / costs.simulations if costs.simulations else 1
+            depth_ratio = (
+                int(params.get("simulations", costs.simulations)) / costs.simulations if costs.simulations else 1
+            )
             return int(params["games"]) * costs.selfplay_game_s * depth_ratio
         if job.work_type == "evaluation":
             return int(params["games"]) * costs.match_game_s
