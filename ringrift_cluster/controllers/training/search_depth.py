@@ -1,7 +1,7 @@
 """Chooses the automatic search depth of self-play, from a config's age and from the games that training cannot read.
 
 The deciding quantity is the balanced depth, at which the machines play as many games as the trainer can read with its
-fewest steps per game. It depends on neither the current depth nor the current steps, so the two cannot chase each
+fewest steps per game. It hardly depends on the current depth or the current steps, so the two cannot chase each
 other. The chosen depth is somewhat higher: all machines then play, and the steps take up the trainer's remaining time.
 
 Machines that the autoscaler has rented do not count. Otherwise each rental would justify the next.

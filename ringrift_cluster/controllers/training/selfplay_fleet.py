@@ -46,8 +46,7 @@ class SelfplayFleet:
 
     def exclude_rented_machines(self) -> SelfplayFleet:
         """Return the slots of the machines that the autoscaler has not rented. `gpus` stays the same."""
-        rented_nodes = {name for name, machine in self.state.machines().items() if machine.rented}
-        rented_nodes.update(self.state.rentals.machines)
+        rented_nodes = _find_rented_nodes(self.state)
         if not rented_nodes:
             return self
         slots = {
@@ -144,6 +143,11 @@ def measure_selfplay_fleets(state: State, nodes: NodeCache | None = None) -> dic
         if fleet := _measure_fleet(state, key, count_capacity(needs)):
             fleets[key] = fleet
     return fleets
+
+
+def _find_rented_nodes(state: State) -> set[str]:
+    # A rented machine has no inventory entry while the autoscaler believes it gone, or after a restore.
+    return {name for name, machine in state.machines().items() if machine.rented}.union(state.rentals.machines)
 
 
 def _count_capacity(state: State, nodes: NodeCache, needs: Needs) -> _Capacity:

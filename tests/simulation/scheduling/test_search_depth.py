@@ -8,8 +8,9 @@ import pytest
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
+from statemachine.schema.jobs import Job
 from statemachine.settings.machines import Machine, Rented
-from statemachine.settings.search_depth import read_config_depth
+from statemachine.settings.search_depth import read_config_depth, read_depth
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 from tests.support.state_machine import change_setting
 
@@ -18,6 +19,14 @@ pytestmark = pytest.mark.system
 KEY, LOWEST_DEPTH = "othello", 64
 #: At the lowest depth, the trainer can read the games of about one GPU.
 COSTS = ProgramCosts(start_s=10, selfplay_game_s=0.02, match_game_s=0.06, step_s=0.04, simulations=LOWEST_DEPTH)
+
+
+class SearchingFleet(ThroughputSimulation):
+    """As in the real search, each position costs more in a deeper tree. The timings do not assume that."""
+
+    def _compute_work_s(self, job: Job) -> float:
+        depth = read_depth(self.state.work[job.work].spec.params) if job.work_type == "selfplay" else LOWEST_DEPTH
+        return super()._compute_work_s(job) * (depth / LOWEST_DEPTH) ** 0.3
 
 
 def record_depths(fleet: ThroughputSimulation, minutes: int) -> list[int]:
@@ -33,7 +42,7 @@ def record_depths(fleet: ThroughputSimulation, minutes: int) -> list[int]:
 def fleet() -> ThroughputSimulation:
     facts = measure_game_properties(KEY)
     sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
-    fleet = ThroughputSimulation(COSTS, step_s=6, templates=openspiel_settings.build_openspiel_job_templates())
+    fleet = SearchingFleet(COSTS, step_s=6, templates=openspiel_settings.build_openspiel_job_templates())
     fleet.add_nodes(6, gpu=H100)
     fleet.set_config(KEY, openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True))
     depths = record_depths(fleet, 30)

@@ -113,7 +113,7 @@ REVERTS = {
     "rented-machines-deepen-search": Revert(
         Rule.SIZES,
         search_depth.slow_down_trainer_of_rented_machines,
-        {f"{CONTROLLERS}.training.selfplay_fleet.SelfplayFleet.exclude_rented_machines": lambda fleet: fleet},
+        {f"{CONTROLLERS}.training.selfplay_fleet._find_rented_nodes": lambda _: set()},
     ),
     "failing-search-stays-deep": Revert(
         Rule.SIZES,
