@@ -45,12 +45,15 @@ TARGETS = {"random": (0.95, 30, 200), "mcts": (0.60, 20, 100)}
 
 def cpu_seconds(cluster: TestCluster) -> float:
     """Return the CPU time of the nodes and of their running and finished descendants."""
+    return sum(measure_process_tree_cpu_s(node.process.pid) for node in cluster.nodes.values())
+
+
+def measure_process_tree_cpu_s(pid: int) -> float:
     seconds = 0.0
-    for node in cluster.nodes.values():
-        root = psutil.Process(node.process.pid)
-        for process in (root, *root.children(recursive=True)):
-            with contextlib.suppress(psutil.NoSuchProcess):
-                seconds += sum(process.cpu_times()[:4])
+    root = psutil.Process(pid)
+    for process in (root, *root.children(recursive=True)):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            seconds += sum(process.cpu_times()[:4])
     return seconds
 
 
@@ -85,9 +88,9 @@ class Result:
         return f"{100 * self.score:.1f} % ({interval}; {self.wins}-{self.losses}-{self.draws})"
 
 
-def searching_player(game: OpenSpielGame, model: Path | NetSpec) -> Engine:
-    """Return the player that the evaluation workload builds for `--engine gumbel-mcts:64`."""
-    words = ["--config", KEY, "--a", "a.pt", "--b", "b.pt", "--device", "cpu", "--simulations", str(SIMULATIONS)]
+def searching_player(game: OpenSpielGame, model: Path | NetSpec, simulations: int = SIMULATIONS) -> Engine:
+    """Return the player that the evaluation workload builds for `--engine gumbel-mcts`."""
+    words = ["--config", KEY, "--a", "a.pt", "--b", "b.pt", "--device", "cpu", "--simulations", str(simulations)]
     args = evaluation.parser().parse_args(words)
     return players.engine("gumbel-mcts", game, model, np.random.default_rng(0), args, explore=False)
 

@@ -34,7 +34,7 @@ from executors.workloads.contract import StopSignal
 from executors.workloads.games.openspiel import OpenSpielGame
 from statemachine.feature_levels import OPENSPIEL_GAMES
 from tests.bench import gtp_opponents
-from tests.bench.openspiel import KEY, cpu_seconds, searching_player
+from tests.bench.openspiel import KEY, SIMULATIONS, cpu_seconds, searching_player
 from tests.compat.upgrade import unpack
 from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
@@ -85,13 +85,15 @@ def train_champions(
             cluster.stop()
 
 
-def play_models(game: OpenSpielGame, model: Path, opponent: Path) -> gtp_opponents.MatchResult:
+def play_models(
+    game: OpenSpielGame, model: Path, opponent: Path, pairs: int = PAIRS, simulations: int = SIMULATIONS
+) -> gtp_opponents.MatchResult:
     """Play each random opening twice, once with each color."""
-    openings = gtp_opponents.deal_openings(game, PAIRS, OPENING_PLIES, 0).take(np.arange(PAIRS).repeat(2))
-    seats = np.tile(evaluation.seatings(2), (PAIRS, 1))
-    engines = (searching_player(game, path) for path in (model, opponent))
+    openings = gtp_opponents.deal_openings(game, pairs, OPENING_PLIES, 0).take(np.arange(pairs).repeat(2))
+    seats = np.tile(evaluation.seatings(2), (pairs, 1))
+    engines = (searching_player(game, path, simulations) for path in (model, opponent))
     winner = evaluation.play_out(game, openings, seats, *engines, StopSignal())
-    points = np.where(winner == evaluation.DRAW, 0.5, seats[np.arange(2 * PAIRS), winner])
+    points = np.where(winner == evaluation.DRAW, 0.5, seats[np.arange(2 * pairs), winner])
     return gtp_opponents.MatchResult(opponent.stem, tuple(map(tuple, points.reshape(-1, 2).tolist())), Counter())
 
 
