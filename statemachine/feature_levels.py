@@ -355,3 +355,5 @@ SOUND_MODELS = 7
 STRENGTH_TRENDS = 7
 #: The search depth of self-play can be an automatic size.
 AUTOMATIC_DEPTH = 7
+#: A config's totals count its imported games separately.
+IMPORTED_GAME_COUNTS = 7

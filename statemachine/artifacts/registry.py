@@ -30,6 +30,7 @@ from statemachine.feature_levels import (
     CODE_VERSIONS,
     GAME_RECORDS,
     IMPORT_QUEUES,
+    IMPORTED_GAME_COUNTS,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
     TRAINING_STATES,
@@ -184,6 +185,8 @@ def add_imported_games_to_total(txn: Txn, cmd: AddGames) -> bool:
         return False
     txn.artifacts.change(cmd.digest, counts={**artifact.counts, "games": cmd.games}, name=artifact.name or cmd.name)
     totals = usage.config_totals(txn, cmd.config)
+    if txn.cluster.supports(IMPORTED_GAME_COUNTS):
+        totals = replace(totals, imported_games=(totals.imported_games or 0) + cmd.games)
     txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.games))
     return True
 

@@ -86,6 +86,8 @@ def _subtract_imported_games(txn: Txn, row: Artifact) -> None:
     if imported and row.config not in txn.branches.rows:
         totals = usage.config_totals(txn, row.config)
         games = max(totals.games - imported, 0)
+        if totals.imported_games:
+            totals = replace(totals, imported_games=max(totals.imported_games - imported, 0))
         trained_games = totals.games_at_training
         if txn.cluster.supports(EXACT_WAITING_GAMES) and _was_import_read(txn.state, row, totals.untrained_game_count):
             trained_games = max(trained_games - imported, 0)

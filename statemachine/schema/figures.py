@@ -9,6 +9,7 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine.feature_levels import (
     BRANCH_POSITION_COUNTS,
     EXPERIMENT_BRANCHES,
+    IMPORTED_GAME_COUNTS,
     PROGRESS_TIMES,
     RECORDED_RATINGS,
     SPENDING_ACCOUNTING,
@@ -47,6 +48,13 @@ class Totals(Struct, frozen=True, gc=False):
     champion_elo: Annotated[int | UnsetType, SinceLevel(RECORDED_RATINGS)] = UNSET
     #: For a branch, the number of positions that its parent had when the branch started.
     positions_before: Annotated[int | UnsetType, SinceLevel(BRANCH_POSITION_COUNTS)] = UNSET
+    #: The part of `games` that was imported. `positions` does not include these games.
+    imported_games: Annotated[int | UnsetType, SinceLevel(IMPORTED_GAME_COUNTS)] = UNSET
+
+    @property
+    def played_game_count(self) -> int:
+        """The number of games to which `positions` refers."""
+        return self.games - (self.imported_games or 0)
 
     @property
     def untrained_game_count(self) -> int:

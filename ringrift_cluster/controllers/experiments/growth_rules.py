@@ -180,9 +180,9 @@ def _count_games_in_window(state: State, key: str, config: GameConfig, totals: T
 
 
 def _explain_small_window(state: State, key: str, config: GameConfig, totals: Totals, size: NetworkSize) -> str:
-    if not totals.positions or not totals.games:
+    if not totals.positions or not totals.played_game_count:
         return ""  # The program does not report its positions.
-    positions = _count_games_in_window(state, key, config, totals) * totals.positions // totals.games
+    positions = _count_games_in_window(state, key, config, totals) * totals.positions // totals.played_game_count
     required_positions = count_weights(size) // MAX_WEIGHTS_PER_POSITION
     if positions >= required_positions:
         return ""

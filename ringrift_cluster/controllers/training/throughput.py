@@ -106,7 +106,7 @@ def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) 
     batch_size = params.get("batch_size", "")
     if not training.is_automatic("steps_per_thousand_games") or "steps" in scheduled_params:
         return 100
-    if not batch_size.isdecimal() or not totals.games or not totals.positions:
+    if not batch_size.isdecimal() or not totals.played_game_count or not totals.positions:
         return 100
     samples_per_game = training.steps_per_thousand_games * int(batch_size) / 1_000
-    return min(math.ceil(100 * totals.positions / totals.games / max(samples_per_game, 1)), 100)
+    return min(math.ceil(100 * totals.positions / totals.played_game_count / max(samples_per_game, 1)), 100)

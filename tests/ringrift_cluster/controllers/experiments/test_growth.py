@@ -126,6 +126,9 @@ def test_a_network_does_not_outgrow_its_training_window():
     fleet.run_until(lambda: KEY in fleet.state.totals and fleet.state.totals[KEY].generations > 3)
     assert not fleet.state.branches
     assert "2,000" in build_network_view(fleet.state, KEY).growth
+    totals = fleet.state.totals[KEY]
+    fleet.state.totals[KEY] = replace(totals, games=totals.games + 10**6, imported_games=10**6)
+    assert "2,000" in build_network_view(fleet.state, KEY).growth
 
 
 def test_a_losing_attempt_learns_from_new_games_then_ends_and_delays_the_next():
