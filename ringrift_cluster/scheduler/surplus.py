@@ -26,7 +26,6 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Stage
-from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_placement_obstacle
@@ -144,7 +143,7 @@ def _count_match_jobs(state: State, key: str, selfplay_jobs: float) -> float:
 
 def _is_on_trial(state: State, name: str) -> bool:
     """A rented machine that never got a job would count as evidence against its machine type."""
-    return name.startswith(RENTED_NAME_PREFIX) and not find_last_use_ms(state, name)
+    return name in state.rentals.machines and not find_last_use_ms(state, name)
 
 
 def _count_nodes_for_backlog(state: State, keys: Iterable[str]) -> int:

@@ -14,7 +14,7 @@ from ringrift_cluster.scheduler.node_cache import CACHE_TTL_MS
 from ringrift_cluster.scheduler.placement import plan_scheduling_pass
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.peers import DrainPeer
-from statemachine.settings import Machine, Rented
+from statemachine.settings import Machine, Rental, Rentals, Rented
 from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.types import Gpu, Sizes
 from tests.support import state_machine as sm
@@ -156,8 +156,11 @@ def test_machines_that_the_autoscaler_would_rent_again_are_needed() -> None:
 def test_a_rented_machine_is_surplus_only_after_its_first_job() -> None:
     new_node = f"{RENTED_NAME_PREFIX}new"
     pipeline = TimedPipeline(dict.fromkeys(["a", "b", new_node], "H100"))
-    rent(pipeline, **{new_node: 100})
     limit_jobs(pipeline, 1)
+    assert list_surplus(pipeline) == [new_node]
+    rent(pipeline, **{new_node: 100})
+    pipeline.cluster.apply_steps(sm.change_setting("rentals", Rentals(machines={new_node: Rental("type", 100, 0)})))
+    pipeline.wait(CACHE_TTL_MS)
     assert list_surplus(pipeline) == []
     pipeline.play(new_node, 1_000)
     assert list_surplus(pipeline) == [new_node]

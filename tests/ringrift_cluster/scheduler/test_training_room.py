@@ -9,9 +9,11 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import plan_scheduling_pass
 from statemachine.commands.configs import ResizeConfig
+from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.settings.game_configs import Step
 from statemachine.types import Needs, Sizes
+from tests.support import gangs
 from tests.support.state_machine import CONFIG, add_work, change_setting
 from tests.support.timed_jobs import TimedPipeline
 
@@ -83,3 +85,31 @@ def test_a_stage_after_training_may_use_the_room() -> None:
     pipeline.cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     assert not is_placed(pipeline, pipeline.queue("selfplay"))
     assert is_placed(pipeline, pipeline.queue("export"))
+
+
+def test_a_gang_keeps_the_room_on_all_its_nodes() -> None:
+    pipeline = TimedPipeline({"other": "H100"})
+    cluster, selfplay_needs = pipeline.cluster, pipeline.needs
+    for name in "ab":
+        join = gangs.join_gang_node(name, slots=1)
+        cluster.apply_steps(replace(join, facts=replace(join.facts, gpus=pipeline.state.peers["other"].facts.gpus)))
+    pipeline.play("other", 20)
+    pipeline.start("selfplay", "other")
+    pipeline.needs = gang_needs = replace(selfplay_needs, nodes=2)
+    training = replace(pipeline.config.training, stage=replace(pipeline.config.training.stage, needs=gang_needs))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(pipeline.config, training=training)))
+    work = pipeline.queue("training")
+    cluster.apply_steps(gangs.assign_gang(work, "a", "b", gpus=("gpu0",)))
+    _, second_member = gangs.start_gang(cluster, work)
+    cluster.apply_steps(CompleteJob(second_member.job, second_member.fence))
+    pipeline.finish_training(work)
+    cluster.apply_steps(ResizeConfig(CONFIG, BEHIND))
+    pipeline.wait(2 * NEXT_STEP_MS)
+
+    pipeline.needs = selfplay_needs
+    assert not is_placed(pipeline, pipeline.queue("selfplay"))
+    assert plan_scheduling_pass(pipeline.state).awaited_trainers == {"a": CONFIG, "b": CONFIG}
+    pipeline.needs = gang_needs
+    next_work = pipeline.queue("training")
+    cluster.apply_steps(*plan_scheduling_pass(pipeline.state).commands)
+    assert {job.peer for job in gangs.latest_members(cluster, next_work)} == {"a", "b"}
