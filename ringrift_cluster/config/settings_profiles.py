@@ -21,6 +21,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.feature_levels import LEARNER_TUNING, LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training, count_games_per_group
+from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from statemachine.versioned_structs import convert_to_feature_level
@@ -338,7 +339,7 @@ def fleet_hyperparameters(board: str, players: int) -> PipelineHyperparameters:
         harness="gumbel-mcts",
         harness_simulations=64,
         job_ms=600_000,
-        concurrent_games=1_024,
+        concurrent_games=GPU_CONCURRENT_GAMES,
         stock=1,
         elo1=35,
     )

@@ -256,7 +256,7 @@ def _describe_training(
             reason = describe_size_limits(state, key, config)[path]
             return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
     remedies = []
-    if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, fleet, slots)):
+    if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, slots)):
         remedies.append(depth_advice)
     elif fleet is not None:
         remedies.append(advise_on_search_factor(state, key, config, fleet, slots))

@@ -23,14 +23,13 @@ MIN_SEARCH_FACTOR = 1.3
 GPU_COUNTS = (4, 2)
 
 
-def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
+def advise_on_automatic_depth(state: State, key: str, config: GameConfig, slots: float) -> str:
     """Return how the built-in search comes to use the spare machines, or an empty string if it cannot use them."""
     depth = read_config_depth(config)
     is_builtin = runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay")
     if not is_builtin or not 0 < depth < MAX_SIMULATIONS or not state.cluster.supports(AUTOMATIC_DEPTH):
         return ""
-    own_slots = slots * fleet.exclude_rented_machines().slots / fleet.slots
-    has_surplus = 0 < MIN_SEARCH_FACTOR * get_usable_job_count(state, key, config) <= own_slots
+    has_surplus = 0 < MIN_SEARCH_FACTOR * get_usable_job_count(state, key, config) <= slots
     if key in state.branches or not has_surplus or not can_use_spare_machines(config):
         return ""
     if not is_depth_automatic(config):

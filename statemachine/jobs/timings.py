@@ -82,7 +82,8 @@ def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, sta
 
 def _add_selfplay_job(txn: Txn, row: PipelineTimings, job: Job) -> PipelineTimings:
     device = speeds.job_device_name(txn.state, job.peer, job.gpus, job.claim)
-    games, units_per_game = job.counts[GAMES], count_units_per_game(row, read_job_depth(txn.state, job))
+    games = max(job.counts[GAMES], 1)
+    units_per_game = count_units_per_game(row, read_job_depth(txn.state, job))
     sample = _measure_jobs([job], min(games * units_per_game, MAX_COUNT))
     if txn.cluster.supports(SPEED_GROUPS) and _is_measurable(job) and not job.claim:
         row = speed_groups.assign_node_to_group(txn.state, row, device, job.peer, sample)

@@ -17,7 +17,9 @@ SIMULATIONS = "simulations"
 DEPTH_PATH, MAX_DEPTH_PATH = "selfplay.stage.params.simulations", "selfplay.max_simulations"
 #: The default `max_simulations`, as a multiple of the lowest depth.
 MAX_DEPTH_RATIO = 32
-#: A deeper search may enlarge the trees of one process to this many positions, as in a new config on GPUs.
+#: The `batch` of a new config on GPUs. Only this value follows the depth.
+GPU_CONCURRENT_GAMES = 1_024
+#: The positions in the trees of one search process in such a config, for which its memory is reserved.
 MAX_TREE_POSITIONS = 65_536
 
 
@@ -59,7 +61,8 @@ def apply_depth(config: GameConfig, chosen_depth: int) -> GameConfig:
     params = stage.params | {SIMULATIONS: str(depth)}
     if _read_number(params, "considered") == derive_considered_actions(lowest_depth):
         params["considered"] = str(derive_considered_actions(depth))
-    if batch := _read_number(params, "batch"):
+    batch = _read_number(params, "batch")
+    if batch == GPU_CONCURRENT_GAMES:
         # Each concurrent game has a tree with one position per simulation, and all trees must fit into memory.
         tree_positions = max(batch * lowest_depth, MAX_TREE_POSITIONS)
         params["batch"] = str(min(batch, tree_positions // depth))

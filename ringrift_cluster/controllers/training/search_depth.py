@@ -3,8 +3,6 @@
 The deciding quantity is the balanced depth, at which the machines play as many games as the trainer can read with its
 fewest steps per game. It hardly depends on the current depth or the current steps, so the two cannot chase each
 other. The chosen depth is somewhat higher: all machines then play, and the steps take up the trainer's remaining time.
-
-Machines that the autoscaler has rented do not count. Otherwise each rental would justify the next.
 """
 
 from __future__ import annotations
@@ -13,11 +11,14 @@ from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
 from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.accounting.program_limits import apply_size_limit, get_size_history
+from statemachine.commands.origins import Purpose
+from statemachine.origins import has_purpose
+from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.search_depth import SIMULATIONS, is_depth_automatic, read_config_depth
+from statemachine.settings.search_depth import SIMULATIONS, is_depth_automatic, read_config_depth, read_depth
 from statemachine.state import State
 
-#: The lowest depth on CPUs, by the positions that self-play has produced. Imported games have no such positions.
+#: The lowest depth by the positions that self-play has produced. Imported games have no such positions.
 SIMULATIONS_BY_POSITIONS = {200_000: 16, 600_000: 32, 2_000_000: 64}
 #: The depths to which a surplus is rounded up.
 DEPTHS = sorted(factor * 2**exponent for factor in (2, 3) for exponent in range(12))
@@ -25,6 +26,8 @@ DEPTHS = sorted(factor * 2**exponent for factor in (2, 3) for exponent in range(
 DEPTH_MARGIN, MAX_DEPTH_MARGIN = 1.2, 2.2
 #: The depth is at most this multiple of a depth with which a job has succeeded.
 MAX_RISE_FACTOR = 2
+#: A search process evaluates the positions of all its games together. With fewer games, each position costs much more.
+MIN_GAMES_PER_CORE = 16
 
 
 def choose_depth(state: State, key: str, fleet: SelfplayFleet, share: float) -> int:
@@ -33,32 +36,63 @@ def choose_depth(state: State, key: str, fleet: SelfplayFleet, share: float) -> 
     if key in state.branches or not is_depth_automatic(config) or not state.timings[key].simulations:
         return 0
     own_depth, depth = read_config_depth(config), find_current_depth(state, key)
-    lowest_depth = compute_lowest_depth(state, key)
+    lowest_depth = _compute_lowest_depth(state, key)
     load = _measure_training_load(state, key, fleet, share)
     if load is not None and not 1 / MAX_DEPTH_MARGIN <= load <= 1:
         balanced_depth = load * depth
         rounded_depth = next((value for value in DEPTHS if value >= DEPTH_MARGIN * balanced_depth), DEPTHS[-1])
         depth = rounded_depth if balanced_depth > lowest_depth else lowest_depth
-    working_depth = max(get_size_history(state, key, SIMULATIONS).working_size, own_depth)
-    depth = max(depth, lowest_depth)
-    depth = min(depth, MAX_RISE_FACTOR * working_depth, config.selfplay.max_simulations)
-    depth = apply_size_limit(state, key, SIMULATIONS, depth)
+    depth = min(max(depth, lowest_depth), _compute_highest_depth(state, key))
     return depth if depth > own_depth else 0
 
 
-def compute_lowest_depth(state: State, key: str) -> int:
-    """Return the depth that the age of a config with an automatic depth calls for."""
-    config, totals = state.stored_configs[key], state.totals.get(state.index.root_config(key))
-    depths = [read_config_depth(config)]
-    if totals is not None and not state.resource_needs(config.selfplay.stage).gpus:
-        depths += [depth for positions, depth in SIMULATIONS_BY_POSITIONS.items() if totals.positions >= positions]
-    return max(depths)
+def _compute_lowest_depth(state: State, key: str) -> int:
+    """Return the depth that the age of a config calls for."""
+    played_positions = state.totals[key].positions
+    depths = [depth for positions, depth in SIMULATIONS_BY_POSITIONS.items() if played_positions >= positions]
+    return max([read_config_depth(state.stored_configs[key]), *depths])
 
 
-def is_deepened_by_surplus(state: State, key: str) -> bool:
-    """Return whether spare machines have deepened a config's search. No machine is rented for such a config."""
-    is_automatic = is_depth_automatic(state.stored_configs[key])
-    return is_automatic and find_current_depth(state, key) > compute_lowest_depth(state, key)
+def _compute_highest_depth(state: State, key: str) -> int:
+    """Return the depth to which the search of a config may rise now."""
+    config = state.stored_configs[key]
+    working_depth = max(get_size_history(state, key, SIMULATIONS).working_size, read_config_depth(config))
+    depth = min(MAX_RISE_FACTOR * working_depth, config.selfplay.max_simulations)
+    return apply_size_limit(state, key, SIMULATIONS, depth)
+
+
+def compute_min_search_job_ms(state: State, key: str, fleet: SelfplayFleet) -> float:
+    """Return the duration of a job with enough games for a deepened search, or 0 if the search is not deepened."""
+    config = state.stored_configs[key]
+    if find_current_depth(state, key) <= read_config_depth(config):
+        return 0
+    cores = max(state.resource_needs(config.selfplay.stage).cpu_slots, 1)
+    return fleet.estimate_job_ms(min(MIN_GAMES_PER_CORE * cores, config.selfplay.games_per_job))
+
+
+def count_jobs_of_deeper_search(state: State, key: str, fleet: SelfplayFleet, share: float) -> float:
+    """Return the slots that a config would use at the highest depth allowed now, or 0 if slots do not deepen it.
+
+    The number includes the margin of a new depth. Noise therefore cannot rent a machine that would then be surplus.
+    """
+    config, root = state.stored_configs[key], state.index.root_config(key)
+    if not all(is_depth_automatic(row) and can_use_spare_machines(row) for row in (config, state.stored_configs[root])):
+        return 0
+    training_rate = _measure_max_training_rate(state, fleet.key)
+    if training_rate is None:
+        return 0
+    depth_ratio = _compute_highest_depth(state, root) / find_current_depth(state, root)
+    games_per_ms = training_rate * depth_ratio / DEPTH_MARGIN
+    training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
+    return fleet.count_slots_for_rate(games_per_ms, state.configs()[key].selfplay.job_ms, training_slots, share) + 1
+
+
+def is_deepened_item(state: State, item: Work) -> bool:
+    """Return whether an item has a deepened search, and was queued only to fill the present machines."""
+    config = state.stored_configs.get(item.spec.config)
+    if config is None or not is_depth_automatic(config) or not can_use_spare_machines(config):
+        return False
+    return has_purpose(item, Purpose.SELFPLAY) and read_depth(item.spec.params) > read_config_depth(config)
 
 
 def can_use_spare_machines(config: GameConfig) -> bool:
@@ -68,18 +102,24 @@ def can_use_spare_machines(config: GameConfig) -> bool:
 
 def _measure_training_load(state: State, key: str, fleet: SelfplayFleet, share: float) -> float | None:
     """Return the balanced depth divided by the current depth, or None while the trainer's limit is unknown."""
-    config, totals = state.stored_configs[key], state.totals[key]
+    config = state.stored_configs[key]
     if not can_use_spare_machines(config):
         return 0
-    steps_percent = throughput.compute_min_steps_percent(state, config, totals)
-    trainer = throughput.measure_trainer(state, key, config, totals, steps_percent)
-    if trainer is None or not trainer.is_limit_known:
+    training_rate = _measure_max_training_rate(state, key)
+    if training_rate is None:
         return None
-    own_fleet = fleet.exclude_rented_machines()
     training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
     # The limit on self-play allows one job more than training can use, so a single spare slot is no surplus.
-    playing_slots = share * own_fleet.slots - training_slots - 1
+    playing_slots = share * fleet.slots - training_slots - 1
     if playing_slots <= 0:
         return 0
-    slot_rate = own_fleet.estimate_games_per_slot_ms(state.configs()[key].selfplay.job_ms, training_slots)
-    return playing_slots * slot_rate / trainer.max_games_per_ms
+    slot_rate = fleet.estimate_games_per_slot_ms(state.configs()[key].selfplay.job_ms, training_slots)
+    return playing_slots * slot_rate / training_rate
+
+
+def _measure_max_training_rate(state: State, key: str) -> float | None:
+    """Return the games per millisecond that the trainer reads with its fewest steps, or None if that is unknown."""
+    config, totals = state.stored_configs[key], state.totals[key]
+    steps_percent = throughput.compute_min_steps_percent(state, config, totals)
+    trainer = throughput.measure_trainer(state, key, config, totals, steps_percent)
+    return trainer.max_games_per_ms if trainer is not None and trainer.is_limit_known else None

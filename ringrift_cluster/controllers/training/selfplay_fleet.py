@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache, partial
 
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
@@ -32,7 +32,6 @@ class SelfplayFleet:
     groups: list[tuple[int, DurationEstimate]]
     #: The number of GPUs with these slots.
     gpus: int
-    capacity: _Capacity
     #: The slots of each node and device type, with the duration of a job there.
     nodes: Sequence[tuple[str, int, DurationEstimate]] = ()
 
@@ -44,19 +43,13 @@ class SelfplayFleet:
     def start_ms(self) -> float:
         return sum(slots * estimate.start_ms for slots, estimate in self.groups) / self.slots
 
-    def exclude_rented_machines(self) -> SelfplayFleet:
-        """Return the slots of the machines that the autoscaler has not rented. `gpus` stays the same."""
-        rented_nodes = _find_rented_nodes(self.state)
-        if not rented_nodes:
-            return self
-        slots = {
-            (device, node): count for (device, node), count in self.capacity.slots.items() if node not in rented_nodes
-        }
-        return _measure_fleet(self.state, self.key, replace(self.capacity, slots=slots)) or replace(self, groups=[])
-
     def count_games_in_flight(self, job_ms: int) -> int:
         """Return the games of one job on every slot."""
         return sum(slots * self._count_job_games(estimate, job_ms) for slots, estimate in self.groups)
+
+    def estimate_job_ms(self, games: int) -> float:
+        """Return the mean duration of a job with this many games."""
+        return sum(slots * estimate.estimate_duration_ms(games) for slots, estimate in self.groups) / self.slots
 
     def estimate_games_per_ms(self, job_ms: int, training_slots: float = 0) -> float:
         """Return the rate of self-play while training occupies some slots. Training gets the fastest machines."""
@@ -145,11 +138,6 @@ def measure_selfplay_fleets(state: State, nodes: NodeCache | None = None) -> dic
     return fleets
 
 
-def _find_rented_nodes(state: State) -> set[str]:
-    # A rented machine has no inventory entry while the autoscaler believes it gone, or after a restore.
-    return {name for name, machine in state.machines().items() if machine.rented}.union(state.rentals.machines)
-
-
 def _count_capacity(state: State, nodes: NodeCache, needs: Needs) -> _Capacity:
     slots_by_device: dict[tuple[str, str], int] = defaultdict(int)
     gpu_count = 0
@@ -185,7 +173,7 @@ def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet
     }
     groups = [(slots, estimates[group]) for group, slots in measured_slots.items()]
     nodes = [(node, slots, estimates.get(group, estimates[largest_group])) for node, slots, group in node_groups]
-    return SelfplayFleet(state, key, groups, capacity.gpus, capacity, nodes)
+    return SelfplayFleet(state, key, groups, capacity.gpus, nodes)
 
 
 def compute_mean_games_per_job(state: State, nodes: NodeCache | None = None) -> dict[str, float]:

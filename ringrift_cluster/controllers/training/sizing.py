@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
-from ringrift_cluster.controllers.training.search_depth import choose_depth, is_deepened_by_surplus
+from ringrift_cluster.controllers.training.search_depth import choose_depth, compute_min_search_job_ms
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
 from statemachine.accounting.durations import (
@@ -158,24 +158,15 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         if usable_part == 1:
             # After machines have left, the games that they played must not stop the remaining machines.
             lead_games = max(lead_games, (min(backlog_games, trainer.max_games) - games_between) / LEAD_MARGIN)
-    settled_jobs = settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots)
     return Sizes(
         job_ms=job_ms,
         games_between=games_between,
         lead_games=_settle(current.lead_games, max(LEAD_MARGIN * lead_games, initial_games)),
         steps_percent=steps_percent,
         groups_per_job=_choose_groups_per_job(state, key, current),
-        usable_jobs=_limit_jobs_to_own_machines(state, key, settled_jobs, fleet, share),
+        usable_jobs=settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
-
-
-def _limit_jobs_to_own_machines(state: State, key: str, jobs: int, fleet: SelfplayFleet, share: float) -> int:
-    """The margin of a search that spare machines have deepened must not keep rented machines busy."""
-    if not is_deepened_by_surplus(state, key):
-        return jobs
-    own_slots = fleet.exclude_rented_machines().slots
-    return min(jobs, math.ceil(share * own_slots)) if 0 < own_slots < fleet.slots else jobs
 
 
 def _has_training_node_left(state: State, key: str) -> bool:
@@ -217,7 +208,9 @@ def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet,
     young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
     timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
     max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
-    wanted_ms = min(young_ms, mature_ms, compute_least_wasteful_job_ms(state, fleet.start_ms))
+    search_ms = 0 if _is_near_limit(state, key) else compute_min_search_job_ms(state, key, fleet)
+    efficient_ms = max(min(young_ms, mature_ms), search_ms)
+    wanted_ms = min(efficient_ms, compute_least_wasteful_job_ms(state, fleet.start_ms))
     job_ms = _settle(current.job_ms or initial_ms, min(max(wanted_ms, short_ms), max_ms))
     is_unchanged = not current.job_ms and job_ms == initial_ms
     return selfplay.job_ms if is_unchanged else job_ms

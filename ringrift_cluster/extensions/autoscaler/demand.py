@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
@@ -13,9 +14,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
-from ringrift_cluster.controllers.training.search_depth import is_deepened_by_surplus
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
+from ringrift_cluster.controllers.training.search_depth import count_jobs_of_deeper_search, is_deepened_item
+from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.selfplay_limits import compute_selfplay_job_limit
+from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
@@ -76,10 +78,12 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by program and resource needs, largest group first.
 
     A growth attempt never causes a rental, so neither its items nor those that wait because of it are counted.
+    The items of a deepened search are not counted either. Their group remains, in case no node can run them.
     """
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
     since_ms: dict[tuple[JobProgramIdentity, Needs], int] = {}
+    deepened_groups = set()
     program_of = cache(partial(_get_program_for_new_job, state))
     for work_type, config, group in state.index.groups():
         if config in state.index.growth_parents:
@@ -95,8 +99,12 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             if find_unavailable_input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue
             last_key = program_of(work_type, item.spec.template, config), state.resource_needs(item.spec)
-            counts[last_key] += 1
             since_ms[last_key] = min(since_ms.get(last_key, state.now_ms), item.ready_at_ms)
+            if is_deepened_item(state, item):
+                deepened_groups.add(last_key)
+                last_key = None
+                continue
+            counts[last_key] += 1
             if work_type in EXCLUSIVE_TYPES:
                 break
         else:
@@ -109,7 +117,9 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             if count > 0 and can_idle_node_run_work(state, node, program.work_type, needs):
                 counts[key] -= _count_displaced_items(state, node, held_needs, needs)
                 break
-    return [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common() if count > 0]
+    demands = [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common() if count > 0]
+    uncounted_groups = (key for key in since_ms if key in deepened_groups and counts[key] <= 0)
+    return demands + [WaitingDemand(*key, 0, since_ms[key]) for key in uncounted_groups]
 
 
 def _iter_resources_held_by_growth(state: State) -> Iterator[tuple[Peer, Needs]]:
@@ -146,6 +156,28 @@ def _count_displaced_items(state: State, node: Peer, held_needs: Needs, needs: N
 def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
     """Check whether a node could run an item if the node were idle."""
     return find_placement_obstacle(node, work_type, needs, (), state.limits) is None
+
+
+def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:
+    """Return the jobs of each config, including those for which its search would deepen.
+
+    A search deepens only with its config's share of the machines. The fleet therefore grows only while all configs can
+    use their shares. Further machines would be surplus, and would be returned and rented again.
+    """
+    configs = {key: config for key, config in state.configs().items() if config.enabled}
+    if not any(config.selfplay.max_simulations for config in configs.values()):
+        return dict(jobs_by_config)
+    shares, fleets = compute_machine_shares(state, configs), measure_selfplay_fleets(state)
+    uses_gpus = {key: state.resource_needs(config.selfplay.stage).gpus > 0 for key, config in configs.items()}
+    usable_slots = {True: math.inf, False: math.inf}
+    for key in configs:
+        jobs, fleet = jobs_by_config.get(key, 0), fleets.get(state.find_owner_of_sizes(key))
+        if jobs and fleet is not None:
+            jobs = max(jobs, count_jobs_of_deeper_search(state, key, fleet, shares[key]))
+        usable_slots[uses_gpus[key]] = min(usable_slots[uses_gpus[key]], jobs / shares[key])
+    # A rounding error must not rent a machine.
+    share_jobs = {key: round(shares[key] * usable_slots[uses_gpus[key]], 6) for key in configs}
+    return {key: max(jobs, share_jobs[key]) for key, jobs in jobs_by_config.items()}
 
 
 class SelfplayDemand:
@@ -189,6 +221,7 @@ class SelfplayDemand:
             self.limits.append("no config has self-play enabled")
         games_per_job = compute_mean_games_per_job(state)
         reasons = []
+        jobs_by_config = {}
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
             jobs = compute_selfplay_job_limit(state, key, config, job_games)
@@ -198,16 +231,17 @@ class SelfplayDemand:
                 reasons.append(f"self-play of {key} is failing")
             elif failure := find_training_failure(state, key, config):
                 reasons.append(f"{key}: {failure.cause}")
-            elif is_deepened_by_surplus(state, state.find_owner_of_sizes(key)):
-                reasons.append(f"{key} already spends spare machines on a deeper search")
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):
                     # An automatic lead follows the current machines, so only the trainer's speed limits the demand.
                     jobs = get_usable_job_count(state, key, config) or jobs
-                self.jobs[needs] = self.jobs.get(needs, 0) + jobs
+                jobs_by_config[key] = jobs
                 program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))
+        for key, job_count in _add_jobs_of_deeper_searches(state, jobs_by_config).items():
+            needs = state.resource_needs(configs[key].selfplay.stage)
+            self.jobs[needs] = self.jobs.get(needs, 0) + job_count
         self.limits += reasons[:MAX_LISTED_CONFIGS]
 
     def _drop_demand_if_machines_are_idle(self, rented: Collection[str]) -> None:

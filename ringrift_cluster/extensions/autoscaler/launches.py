@@ -58,7 +58,7 @@ class NodeCapacityForecast:
         """The demands that need another node, starting with those that no node can run."""
         demands = list(self.unrunnable)
         if self.missing_node_count > 0:
-            demands += [demand for demand in self._demands if demand not in self.unrunnable]
+            demands += [demand for demand in self._demands if demand.items and demand not in self.unrunnable]
         return demands
 
     def has_backlog_for_machine_type(self, offer: MachineOffer) -> bool:
@@ -203,7 +203,7 @@ class _LaunchPlanner:
             offers = self._list_suitable_offers([demand])
             if demand not in self._capacity.unrunnable:
                 offers = [offer for offer in offers if self._would_relieve_backlog(offer)]
-            machines_for_demand = -(-demand.items // self._policy.pending_per_node)
+            machines_for_demand = max(-(-demand.items // self._policy.pending_per_node), 1)
             for _ in range(machines_for_demand):
                 if len(self.chosen) == count:
                     return

@@ -24,7 +24,7 @@ from statemachine.feature_levels import (
     SUPPORTED_FEATURE_LEVEL,
 )
 from statemachine.settings.game_configs import GameConfig, Stage, count_games_per_group
-from statemachine.settings.search_depth import choose_default_max_depth, derive_considered_actions
+from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES, choose_default_max_depth, derive_considered_actions
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
@@ -132,7 +132,7 @@ def choose_default_hyperparameters(
             sizes,
             # The usual size of a job with all its cores. The autoscaler estimates the demand from it until jobs run.
             games_per_job=sizes.games_between,
-            concurrent_games=1_024,
+            concurrent_games=GPU_CONCURRENT_GAMES,
             window_growth=WINDOW_GROWTH_PERCENT,
             # A smaller job would spend most of its time on starting CUDA.
             groups_per_job=max(_count_games(facts, 16_000, max_games=256) // count_games_per_group(facts.players), 50),

@@ -9,10 +9,8 @@ import pytest
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
 from statemachine.schema.jobs import Job
-from statemachine.settings.machines import Machine, Rented
 from statemachine.settings.search_depth import read_config_depth, read_depth
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
-from tests.support.state_machine import change_setting
 
 pytestmark = pytest.mark.system
 
@@ -66,10 +64,3 @@ def test_the_depth_falls_when_other_configs_take_their_share(fleet: ThroughputSi
     depths = record_depths(fleet, 10)
     assert depths == sorted(depths, reverse=True)
     assert 2 * depths[-1] <= depths[0]
-
-
-def test_rented_machines_neither_deepen_the_search_nor_get_its_jobs(fleet: ThroughputSimulation) -> None:
-    for name in fleet.add_nodes(6, gpu=H100):
-        fleet.apply(change_setting(f"machine/{name}", Machine(rented=Rented("h100", 200, 0))))
-    assert len(record_depths(fleet, 10)) == 1
-    assert fleet.state.sizes[KEY].sizes.usable_jobs <= 6 * 4

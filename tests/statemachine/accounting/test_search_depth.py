@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.engines import learner_parameters
-from ringrift_cluster.controllers.training.search_depth import SIMULATIONS_BY_POSITIONS
+from ringrift_cluster.controllers.training.search_depth import (
+    MIN_GAMES_PER_CORE,
+    SIMULATIONS_BY_POSITIONS,
+    choose_depth,
+)
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.selfplay_fleet import measure_selfplay_fleets
 from ringrift_cluster.controllers.training.sizing import resize_configs
 from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -15,6 +21,7 @@ from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
+from statemachine.errors import Code
 from statemachine.feature_levels import AUTOMATIC_DEPTH
 from statemachine.jobs.hung_jobs import explain_if_hung
 from statemachine.schema.work import WorkStatus
@@ -27,10 +34,20 @@ from statemachine.settings.search_depth import (
     read_config_depth,
     read_depth,
 )
-from statemachine.types import Sizes
+from statemachine.types import MAX_COUNT, Needs, Sizes
 from statemachine.versioned_structs import minimum_feature_level
 from tests.statemachine.accounting.test_automatic_sizes import MeasuredCluster, build_config
-from tests.support.state_machine import CONFIG, TEMPLATE, add_work, assign_work, change_setting, join_node, start_job
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    add_work,
+    assign_work,
+    change_setting,
+    complete_job,
+    join_node,
+    start_job,
+)
+from tests.support.timed_jobs import TimedPipeline
 from tests.support.training_lines import BRANCH
 
 PARAMS = {"engine": "gumbel-mcts", "simulations": "8"}
@@ -66,7 +83,8 @@ class SearchingCluster(MeasuredCluster):
         ({"considered": "4", "batch": "100"}, 16, {"simulations": "16", "considered": "8"}),
         ({"considered": "6"}, 16, {"simulations": "16"}),
         ({"batch": "1024"}, 999, {"simulations": "256", "batch": "256"}),
-        ({"batch": "4096", "simulations": "64"}, 128, {"simulations": "128", "batch": "2048"}),
+        ({"batch": "1024", "simulations": "128"}, 256, {"simulations": "256", "batch": "512"}),
+        ({"batch": "4096"}, 256, {"simulations": "256"}),
         ({}, 4, {}),
         ({"engine": "gumbel-mcts:8"}, 16, {}),
         ({"simulations": "many"}, 16, {}),
@@ -167,3 +185,49 @@ def test_the_depth_rises_with_played_positions_and_not_with_imported_games() -> 
             cluster.apply_steps(*resize_configs(cluster.state))
             assert find_current_depth(cluster.state, CONFIG) == expected
         depth = next_depth
+
+
+def test_a_mature_config_keeps_its_depth_when_it_moves_to_gpus() -> None:
+    cluster = SearchingCluster()
+    positions, depth = max(SIMULATIONS_BY_POSITIONS.items())
+    cluster.search(depth, counts={"games": 10, "positions": positions})
+    fleet, config = measure_selfplay_fleets(cluster.state)[CONFIG], build_searching_config()
+    selfplay = replace(config.selfplay, stage=replace(config.selfplay.stage, needs=Needs(gpus=1)))
+    cluster.apply_steps(*resize_configs(cluster.state))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
+    assert choose_depth(cluster.state, CONFIG, fleet, share=1) == depth
+
+
+def test_a_job_of_a_deep_search_has_enough_games() -> None:
+    cluster = SearchingCluster(build_searching_config(max_depth=1_024))
+    cluster.set_depth(1_024)
+    cluster.search(1_024)
+    cluster.apply_steps(*resize_configs(cluster.state))
+    assert cluster.search(1_024) == pytest.approx(MIN_GAMES_PER_CORE, rel=0.25)
+
+
+@pytest.mark.parametrize("games", [1, MAX_COUNT])
+def test_the_previous_level_measures_a_search_in_games(games: int) -> None:
+    pipeline = TimedPipeline({"a": "H100"}, level=AUTOMATIC_DEPTH - 1)
+    work = pipeline.start("selfplay", "a", params=PARAMS)
+    pipeline.wait(5_000)
+    pipeline.cluster.assert_refused(complete_job(work, counts={"games": 0}), Code.INVALID)
+    pipeline.cluster.apply_steps(complete_job(work, counts={"games": games}))
+    assert pipeline.timings.selfplay_time.count_milli == 1_000 * games
+    assert pipeline.timings.selfplay["H100"].smallest.size == games
+    assert pipeline.timings.simulations is UNSET
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"selfplay.max_simulations": "0"},
+        {"selfplay.max_simulations": "64"},
+        {"selfplay": '{"stage": {"template": "run"}, "max_simulations": 64}', DEPTH_PATH: '"8"'},
+    ],
+)
+def test_the_previous_level_refuses_a_branch_with_a_range(changes: dict[str, str]) -> None:
+    cluster = TimedPipeline({"a": ""}, level=AUTOMATIC_DEPTH - 1).cluster
+    spec = BranchSpec(BRANCH, CONFIG, "group", changes, anew=True)
+    cluster.assert_refused(StartBranches((spec,)), Code.INVALID, "max_simulations")
+    cluster.apply_steps(StartBranches((replace(spec, changes={DEPTH_PATH: '"8"'}),)))

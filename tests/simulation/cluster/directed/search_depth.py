@@ -14,48 +14,57 @@ from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config, ma
 from tests.simulation.cluster.trainers import Trainer, Workload
 from tests.support.state_machine import change_setting
 
+BUDGET_MACHINES = 10
 
-def _add_config(run: DirectedRun, steps: int = 2_000) -> None:
+
+def _add_config(run: DirectedRun) -> None:
     run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
     config = make_depth_automatic(build_game_config(nodes=1, promote="always", has_stages=False), max_depth=128)
-    training = replace(config.training, pacing="independent", steps_per_thousand_games=steps)
+    training = replace(config.training, pacing="independent", steps_per_thousand_games=2_000)
     run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, training=training)))
     run.progress.expect_models(SOLO_CONFIG)
 
 
-def _fill_budget(run: DirectedRun) -> None:
+def _enable_autoscaler(run: DirectedRun, **fields: object) -> None:
     autoscaling = Autoscaling(
         enabled=True,
         provider=("provider",),
         min_nodes=1,
         day_budget_cents=300 * OFFER.cents,
-        budget_cents=10 * OFFER.cents,
-        fill_budget=True,
+        budget_cents=BUDGET_MACHINES * OFFER.cents,
     )
-    run.send(change_setting("autoscaling", autoscaling))
+    run.send(change_setting("autoscaling", replace(autoscaling, **fields)))
 
 
 def _read_depth(run: DirectedRun) -> int:
     return read_config_depth(run.state.configs()[SOLO_CONFIG])
 
 
-def deepen_search_on_own_machines(run: DirectedRun) -> None:
-    run.start_cluster(gpu_nodes=8)
+def lose_machines_of_deep_search(run: DirectedRun) -> None:
+    """The items of the lost machines wait for the remaining machines."""
+    run.start_cluster(gpu_nodes=12)
     _add_config(run)
     run.wait_until(lambda: _read_depth(run) > 2 * USUAL_DEPTH)
-    _fill_budget(run)
-    run.run_for(minutes=60)
+    run.run_for(minutes=40)
+    _enable_autoscaler(run, pending_per_node=2)
+    gpu_nodes = [name for name, peer in run.state.peers.items() if peer.facts.gpus]
+    for name in gpu_nodes[2:]:
+        run.world.machines[name].power_off()
+    run.run_for(minutes=30)
     if run.provider.invoices:
-        run.world.findings.report(Rule.SIZES, "a machine was rented because spare machines had deepened the search")
+        run.world.findings.report(Rule.SPENDING, "a machine was rented because spare machines had deepened the search")
 
 
-def slow_down_trainer_of_rented_machines(run: DirectedRun) -> None:
+def spend_budget_on_deeper_search(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=1)
-    _add_config(run, steps=500)
-    _fill_budget(run)
-    run.wait_until(lambda: len(run.state.peers) >= 7)
     _add_config(run)
-    run.run_for(minutes=60)
+    run.wait_for_models(2)
+    _enable_autoscaler(run, fill_budget=True, failed_checks=0)
+    for minutes in (20, 90):
+        run.run_for(minutes=minutes)
+        machine_count, depth = len(run.provider.invoices), _read_depth(run)
+        if machine_count != BUDGET_MACHINES or depth <= 2 * USUAL_DEPTH:
+            run.world.findings.report(Rule.SIZES, f"the budget has rented {machine_count} machines for depth {depth}")
 
 
 def outgrow_memory_of_search(run: DirectedRun) -> None:

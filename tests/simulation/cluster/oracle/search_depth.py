@@ -1,13 +1,13 @@
-"""Asserts that the search depth respects the user's range and the program's memory, and ignores rented machines."""
+"""Asserts that the search depth respects the user's range and the program's memory."""
 
 from __future__ import annotations
 
+from ringrift_cluster.controllers.training.search_depth import SIMULATIONS_BY_POSITIONS
 from statemachine.commands import Command
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work
-from statemachine.settings.machines import RENTED_NAME_PREFIX
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.programs import MEMORY_ERROR, USUAL_DEPTH, is_from_user, read_depth
 from tests.simulation.cluster.world import World
@@ -53,7 +53,8 @@ class DepthOracle:
 
     def _check_change(self, key: str, depth: int) -> None:
         self._world.record_event("depth changed", f"{key}: {depth or USUAL_DEPTH}")
-        own_nodes = (peer for peer in self._world.state.peers.values() if not peer.peer.startswith(RENTED_NAME_PREFIX))
-        if depth > self._depths.get(key, 0) and sum(len(peer.facts.gpus) for peer in own_nodes) <= 1:
-            self._report(f"the depth of {key} rose to {depth}, although only rented GPUs can play beside the trainer")
+        gpu_count = sum(len(peer.facts.gpus) for peer in self._world.state.peers.values())
+        is_young = self._world.state.totals[key].positions < min(SIMULATIONS_BY_POSITIONS)
+        if depth > self._depths.get(key, 0) and gpu_count <= 1 and is_young:
+            self._report(f"the depth of {key} rose to {depth}, although no GPU can play beside the trainer")
         self._depths[key] = depth

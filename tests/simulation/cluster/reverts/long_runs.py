@@ -106,14 +106,14 @@ REVERTS = {
         },
     ),
     "deeper-search-rents-machines": Revert(
-        Rule.SIZES,
-        search_depth.deepen_search_on_own_machines,
-        {"ringrift_cluster.extensions.autoscaler.demand.is_deepened_by_surplus": lambda *_: False},
+        Rule.SPENDING,
+        search_depth.lose_machines_of_deep_search,
+        {"ringrift_cluster.extensions.autoscaler.demand.is_deepened_item": lambda *_: False},
     ),
-    "rented-machines-deepen-search": Revert(
+    "budget-does-not-deepen-search": Revert(
         Rule.SIZES,
-        search_depth.slow_down_trainer_of_rented_machines,
-        {f"{CONTROLLERS}.training.selfplay_fleet._find_rented_nodes": lambda _: set()},
+        search_depth.spend_budget_on_deeper_search,
+        {"ringrift_cluster.extensions.autoscaler.demand.count_jobs_of_deeper_search": lambda *_: 0},
     ),
     "failing-search-stays-deep": Revert(
         Rule.SIZES,
