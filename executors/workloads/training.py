@@ -12,7 +12,7 @@ import pickle
 import sys
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,6 +24,7 @@ from executors.game_records.conversion import UNREADABLE_FILES_METRIC
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
+from executors.workloads._batch_parts import WholeBatch, divide_batch
 from executors.workloads._options import add_program_options
 from executors.workloads._readable_window import load_readable_window
 from executors.workloads._training_log import TrainingLog, format_metrics
@@ -90,11 +91,15 @@ class Trainer:
         self._loss_weights = torch.tensor([1.0, chosen.value_weight, 1.0]).to(window.device)
         self.group = distributed.SingleProcess()
 
+    @cached_property
+    def _part(self) -> WholeBatch:
+        """Computed in the first step, because callers assign `group` after they have created the trainer."""
+        return divide_batch(self.group, self.network, min(self.chosen.batch_size, len(self.window)))
+
     def advance(self) -> None:
         """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
-        batch_rows = min(self.chosen.batch_size, len(self.window))
-        own_rows = self.group.select_part(batch_rows)
-        part = self.window.batch(
+        batch_rows, own_rows = self._part.batch_rows, self._part.own_rows
+        tensors = self.window.batch(
             self.chosen.seed, self.step, batch_rows, with_last_turn=self._predicts_final_board, part=own_rows
         )
         revival_interval = REVIVE_FINAL_BOARD_EVERY if self._predicts_final_board else REVIVE_EVERY
@@ -103,7 +108,7 @@ class Trainer:
             net.revive(self.network, sample, self.chosen.seed + self.step)
             for layer in (self.network.score_maps, self.network.score_hidden, self.network.score):
                 self.group.copy_primary_weights(layer)
-        step_losses = self.group.compute_gradients(losses, self.network, part, batch_rows, self._loss_weights)
+        step_losses = self._part.compute_gradients(losses, tensors, self._loss_weights)
         progress = self.step / self.steps
         rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
         rate *= min(1.0, (self.step + 1) / (WARM_UP * self.steps))
@@ -335,9 +340,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     if group.is_primary:
         start = f"Resuming at step {trainer.step:,} of {steps:,}" if trainer.step else f"Training for {steps:,} steps"
         print(f"{start} with {len(window):,} positions on {selected_device.name}.", flush=True)
+    has_several_gpus = isinstance(group, distributed.ProcessGroup) and device.type != "cpu"
     while trainer.step < steps:
         # Agreeing on a stop waits for all GPUs, so several GPUs agree only when they have waited for the losses anyway.
-        may_stop = group.size == 1 or device.type == "cpu" or trainer.has_read_losses
+        may_stop = not has_several_gpus or trainer.has_read_losses
         if may_stop and group.should_stop(stop.requested):
             trainer.checkpoint(checkpoint_path, fingerprint)
             job.progress(trainer.counts, trainer.metrics, force=True)

@@ -24,7 +24,7 @@ from executors.workloads.shards import NO_ACTION, Positions
 #: Maximum number of validation positions, sampled across all validation games. Evaluating more would take longer than a
 #: short training job.
 JUDGED = 4096
-ALL_ROWS = slice(None)
+_ALL_ROWS = slice(None)
 
 
 def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
@@ -133,7 +133,7 @@ class Window:
         return len(self.training[0])
 
     def batch(
-        self, seed: int, step: int, size: int, *, with_last_turn: bool = False, part: slice = ALL_ROWS
+        self, seed: int, step: int, size: int, *, with_last_turn: bool = False, part: slice = _ALL_ROWS
     ) -> tuple[Tensor, ...]:
         """Return the batch for one step. Each position is used once per epoch, with a random symmetry applied.
 

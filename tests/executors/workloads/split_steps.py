@@ -53,14 +53,14 @@ def record_steps(directory: Path, group: distributed.SingleProcess) -> dict[int,
         trainer.group = group
         with (
             mock.patch.object(trainer.optimizer, "step"),
-            mock.patch.object(group, "compute_gradients", wraps=group.compute_gradients) as compute_gradients,
+            mock.patch.object(training, "losses", wraps=training.losses) as compute_losses,
             mock.patch("torch.distributed.all_reduce", wraps=torch.distributed.all_reduce) as all_reduce,
         ):
             trainer.advance()
-        _, _, part, *_ = compute_gradients.call_args.args
+        _, observation, *_ = compute_losses.call_args.args
         gradient = torch.cat([weight.grad.flatten() for weight in network.parameters() if weight.grad is not None])
         records[size] = {
-            "rows": len(part[0]),
+            "rows": len(observation),
             "sums": all_reduce.call_count,
             "gradient": gradient,
             "losses": trainer.recent,
@@ -69,9 +69,21 @@ def record_steps(directory: Path, group: distributed.SingleProcess) -> dict[int,
     return records
 
 
+def compute_gradient_of_own_trainer(directory: Path, group: distributed.SingleProcess) -> tuple[Tensor, int]:
+    """Use a group as a project's trainer does. Return the gradient, and the rows that this process has computed."""
+    game, window = load_window(directory, RULES)
+    network = net.untrained(game, NetSpec.of(game, 8, 2, architecture=LATEST_ARCHITECTURE), 0).train()
+    compute_losses = mock.Mock(wraps=training.losses)
+    sum(group.losses(compute_losses, network, window.batch(0, 0, 32, with_last_turn=True))).backward()
+    _, observation, *_ = compute_losses.call_args.args
+    return torch.cat([weight.grad.flatten() for weight in network.parameters()]), len(observation)
+
+
 def main() -> None:
     directory, group = Path(sys.argv[1]), distributed.join("cpu")
-    torch.save(record_steps(directory, group), directory / f"{group.rank}.pt")
+    rank = torch.distributed.get_rank()
+    torch.save(record_steps(directory, group), directory / f"{rank}.pt")
+    torch.save(compute_gradient_of_own_trainer(directory, group), directory / f"own-{rank}.pt")
     group.leave()
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from executors.workloads import devices, distributed, selfplay, training
+from executors.workloads import _batch_parts, devices, distributed, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
 from tests.executors.workloads import programs, split_steps
 from tests.support.node_processes import free_ports
@@ -70,11 +70,10 @@ def test_a_part_holds_the_same_rows_as_in_the_whole_batch(tmp_path: Path, rules:
         torch.testing.assert_close(part, [tensor[rows] for tensor in batch], rtol=0, atol=0)
 
 
-def test_a_batch_must_have_a_row_for_each_process() -> None:
-    group = distributed.SingleProcess()
-    group.size = 4
+def test_a_batch_must_have_a_row_for_each_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("torch.distributed.get_world_size", lambda: 4)
     with pytest.raises(WorkloadError):
-        group.select_part(3)
+        _batch_parts.BatchPart(distributed.SingleProcess(), torch.nn.Identity(), 3)
 
 
 @pytest.mark.long("test-slow")
@@ -91,8 +90,12 @@ def test_two_processes_prepare_their_parts_and_compute_the_gradients_of_one(
     for size, alone in split_steps.record_steps(tmp_path, distributed.SingleProcess()).items():
         assert (first[size]["rows"], second[size]["rows"]) == (size - size // 2, size // 2)
         assert torch.equal(first[size]["gradient"], second[size]["gradient"])
-        has_large_parts = size // 2 >= distributed.MIN_LOCALLY_NORMALIZED_ROWS
+        has_large_parts = size // 2 >= _batch_parts.MIN_LOCALLY_NORMALIZED_ROWS
         assert (first[size]["sums"] == 1) == has_large_parts
         expected = in_halves[size] if has_large_parts else alone
         for name in ("gradient", "losses"):
             assert (first[size][name] - expected[name]).norm() < 1e-4 * expected[name].norm(), (size, name)
+    gradient, rows = torch.load(tmp_path / "own-1.pt")
+    whole_gradient, all_rows = split_steps.compute_gradient_of_own_trainer(tmp_path, distributed.SingleProcess())
+    assert 2 * rows == all_rows
+    assert (gradient - whole_gradient).norm() < 1e-4 * whole_gradient.norm()
