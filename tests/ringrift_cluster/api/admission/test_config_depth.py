@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
 from statemachine.commands.configs import ResizeConfig
-from statemachine.feature_levels import AUTOMATIC_DEPTH
+from statemachine.feature_levels import AUTOMATIC_DEPTH, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Sizes
 from tests.ringrift_cluster.api.admission import test_learner_values
 from tests.ringrift_cluster.api.admission.test_learner_values import HEX, Cluster
@@ -51,7 +51,7 @@ def test_a_depth_that_a_user_sets_is_fixed(cluster: Cluster, command, key, expec
     assert read_search(cluster, key) == expected
 
 
-@pytest.mark.parametrize("level", [AUTOMATIC_DEPTH - 1, AUTOMATIC_DEPTH])
+@pytest.mark.parametrize("level", [AUTOMATIC_DEPTH - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_write_of_the_whole_setting_fixes_only_a_changed_depth(cluster: Cluster, level: int) -> None:
     url = f"{cluster.url}/settings/config/hex"
     headers = {"Ringrift-Feature-Level": str(level), "Content-Type": "application/json"}
