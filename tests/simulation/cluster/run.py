@@ -90,7 +90,8 @@ class RandomRun(Simulation):
             for key in CONFIGS:
                 config = make_stages_independent(world.rng, world.state.stored_configs[key])
                 if self.programs.trainers[key].workload is Workload.SCHEDULED:
-                    config = make_depth_automatic(config)
+                    # With so shallow a search, even these few machines can outrun the trainer.
+                    config = make_depth_automatic(config, lowest_depth=2, max_depth=32)
                 assert world.request(change_setting(f"config/{key}", config))
         self.pilots.restart_deadlines()
 

@@ -20,7 +20,7 @@ from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
 from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
-from tests.simulation.cluster.programs import PACK, SHUFFLE, USUAL_DEPTH
+from tests.simulation.cluster.programs import PACK, SHUFFLE
 from tests.simulation.cluster.strengths import LearningCurve
 from tests.simulation.cluster.trainers import Trainer, Workload
 from tests.simulation.cluster.units import GIB, HOUR_MS, MIB, MINUTE_MS
@@ -174,8 +174,8 @@ def make_stages_independent(rng: random.Random, config: GameConfig) -> GameConfi
     )
 
 
-def make_depth_automatic(config: GameConfig, max_depth: int = 4 * USUAL_DEPTH) -> GameConfig:
-    stage = replace(config.selfplay.stage, params={"engine": "gumbel-mcts", "simulations": str(USUAL_DEPTH)})
+def make_depth_automatic(config: GameConfig, lowest_depth: int, max_depth: int) -> GameConfig:
+    stage = replace(config.selfplay.stage, params={"engine": "gumbel-mcts", "simulations": str(lowest_depth)})
     return replace(config, selfplay=replace(config.selfplay, stage=stage, max_simulations=max_depth))
 
 

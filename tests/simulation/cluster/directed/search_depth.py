@@ -19,7 +19,7 @@ BUDGET_MACHINES = 10
 
 def _add_config(run: DirectedRun) -> None:
     run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED)
-    config = make_depth_automatic(build_game_config(nodes=1, promote="always", has_stages=False), max_depth=128)
+    config = make_depth_automatic(build_game_config(nodes=1, promote="always", has_stages=False), USUAL_DEPTH, 128)
     training = replace(config.training, pacing="independent", steps_per_thousand_games=2_000)
     run.send(change_setting(f"config/{SOLO_CONFIG}", replace(config, training=training)))
     run.progress.expect_models(SOLO_CONFIG)

@@ -45,14 +45,16 @@ class DepthOracle:
 
     def _check_item(self, item: Work) -> None:
         key, depth = item.spec.config, read_depth(item)
-        max_depth = self._world.state.stored_configs[key].selfplay.max_simulations or USUAL_DEPTH
-        if not USUAL_DEPTH <= depth <= max_depth:
-            self._report(f"{item.work} has the depth {depth}, but its config allows {USUAL_DEPTH} to {max_depth}")
+        selfplay = self._world.state.stored_configs[key].selfplay
+        lowest_depth = int(selfplay.stage.params.get("simulations", USUAL_DEPTH))
+        max_depth = selfplay.max_simulations or lowest_depth
+        if not lowest_depth <= depth <= max_depth:
+            self._report(f"{item.work} has the depth {depth}, but its config allows {lowest_depth} to {max_depth}")
         if len(nodes := self._failed_nodes.get(key, {}).get(depth, ())) > 1:
             self._report(f"{item.work} has the depth {depth}, which has just failed on {sorted(nodes)}")
 
     def _check_change(self, key: str, depth: int) -> None:
-        self._world.record_event("depth changed", f"{key}: {depth or USUAL_DEPTH}")
+        self._world.record_event("depth changed", f"{key}: {depth or 'lowest'}")
         gpu_count = sum(len(peer.facts.gpus) for peer in self._world.state.peers.values())
         is_young = self._world.state.totals[key].positions < min(SIMULATIONS_BY_POSITIONS)
         if depth > self._depths.get(key, 0) and gpu_count <= 1 and is_young:
