@@ -113,6 +113,7 @@ class TrainingOracle:
                 self._imported_models.add(digest)
             case RegisterOrphan(digest=digest, artifact_kind="model") if digest in state.models:
                 self._observe_recovered_model(digest)
+                self._extend_earlier_line(digest)
                 if item := find_unfinished_training_item(state, state.models[digest].config):
                     self._overtaken_items.add(chains.find_originating_training_item(state, item).work)
             case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
@@ -312,6 +313,17 @@ class TrainingOracle:
         ):
             lines.current.models.add(digest)
             self._unplaced_states.add(self._programs.weights[digest].state)
+
+    def _extend_earlier_line(self, digest: str) -> None:
+        """Accept a recovered model in the replaced line of its parent, to which a rollback can return."""
+        key, weights = self._world.state.models[digest].config, self._programs.weights[digest]
+        stored_models = {step.model for line in get_training_lines(self._world.state, key)[1:] for step in line}
+        if digest not in stored_models or self._lines[key].find_line(digest):
+            return
+        for line in self._lines[key].lines[1:]:
+            if weights.parent in line.models:
+                line.models.add(digest)
+                self._unplaced_states.add(weights.state)
 
     def _adopt_stored_lines(self, key: str) -> None:
         self._undecided.remove(key)
