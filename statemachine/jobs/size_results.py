@@ -11,9 +11,10 @@ from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import PROGRAM_LIMITS
+from statemachine.jobs.start_failures import list_active_start_failures
 from statemachine.origins import get_item_origin, has_purpose
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import PeerStatus
+from statemachine.schema.peers import ANY_WORK_TYPE, Peer, PeerStatus
 from statemachine.schema.program_limits import MemoryCapacity, ProgramLimits, SizeHistory
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import Work, WorkStatus
@@ -144,13 +145,19 @@ def _is_program_at_fault(state: State, work: Work, job: Job) -> bool:
     if len(work.failed_on) < 2 and work.status is not WorkStatus.FAILED:
         return False
     other_nodes = (peer for peer in state.peers.values() if peer.peer != job.peer and peer.status is PeerStatus.ALIVE)
-    suitable_nodes = [
-        peer for peer in other_nodes if not find_placement_obstacle(peer, job.work_type, job.needs, (), state.limits)
-    ]
+    suitable_nodes = [peer for peer in other_nodes if _can_node_take_job(state, peer, job)]
     if not job.gang:
         return not suitable_nodes
     pool_sizes = Counter(pool for peer in suitable_nodes for pool, _ in iter_gang_pools_of_node(peer, job.needs))
     return max(pool_sizes.values(), default=0) < job.needs.nodes
+
+
+def _can_node_take_job(state: State, peer: Peer, job: Job) -> bool:
+    """The scheduler avoids a node on which jobs do not start, so that node would never confirm a failure."""
+    failing_types = {failures.work_type for failures in list_active_start_failures(peer, state.now_ms)}
+    if failing_types & {job.work_type, ANY_WORK_TYPE}:
+        return False
+    return not find_placement_obstacle(peer, job.work_type, job.needs, (), state.limits)
 
 
 def _get_initial_size(config: GameConfig, name: str) -> int:

@@ -143,11 +143,18 @@ def test_a_size_is_limited_only_if_the_program_is_at_fault(other_nodes, failures
     assert cluster.get_limit() == limit
 
 
-@pytest.mark.parametrize(("gang_nodes", "limit"), [("xy", 1_000), ("xyz", None)])
-def test_a_gang_that_cannot_avoid_the_failing_node_limits_a_size(gang_nodes: str, limit: int | None) -> None:
+@pytest.mark.parametrize(
+    ("gang_nodes", "broken_node", "limit"), [("xy", "", 1_000), ("xyz", "", None), ("xyz", "z", 1_000)]
+)
+def test_a_gang_that_cannot_avoid_the_failing_node_limits_a_size(
+    gang_nodes: str, broken_node: str, limit: int | None
+) -> None:
     cluster = SizedCluster()
     cluster.apply_steps(*map(join_gang_node, gang_nodes))
     cluster.succeed(1_000)
+    if broken_node:
+        cluster.advance_time(100)
+        cluster.apply_steps(add_work("other"), assign_work("other", broken_node), fail_job("other", "infrastructure"))
     name = cluster.queue_for_pipeline(replace(cluster.build_training(2_000), needs=Needs(nodes=2), max_attempts=1))
     cluster.apply_steps(assign_gang(name, "x", "y"))
     for job, error_class in zip(start_gang(cluster, name), ("oom", "stopped"), strict=True):
