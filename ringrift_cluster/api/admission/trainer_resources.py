@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from executors.engines.learner_parameters import find_program
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, TRAINING_RAM_BYTES
@@ -35,7 +36,7 @@ def derive_trainer_overrides(
     if new.training.stage.needs is None or not _has_builtin_trainer(state, new):
         return {}
     values: dict[str, Any] = {}
-    has_default_ram = old_needs.ram_bytes == new_needs.ram_bytes == _compute_default_ram_bytes(old_needs)
+    has_default_ram = old_needs.ram_bytes == new_needs.ram_bytes and _has_default_ram(state, old_needs)
     if has_default_ram and _RAM_PATH not in set_paths and new_needs.gpus != old_needs.gpus:
         values[_RAM_PATH] = _choose_ram_bytes(state, new_needs)
     if _BATCH_PATH not in set_paths and STEPS_PATH not in set_paths:
@@ -52,6 +53,12 @@ def _has_builtin_trainer(state: State, config: GameConfig) -> bool:
 
 def _compute_default_ram_bytes(needs: Needs) -> int:
     return TRAINING_RAM_BYTES * max(needs.gpus, 1)
+
+
+def _has_default_ram(state: State, needs: Needs) -> bool:
+    """A default that was reduced to fit a node counts too."""
+    fitted_bytes = _choose_ram_bytes(state, replace(needs, ram_bytes=TRAINING_RAM_BYTES))
+    return needs.ram_bytes in (_compute_default_ram_bytes(needs), fitted_bytes)
 
 
 def _compute_default_batch_size(needs: Needs) -> int:

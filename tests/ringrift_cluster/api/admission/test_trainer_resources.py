@@ -111,6 +111,8 @@ def test_the_reservation_fits_the_node_that_has_the_gpus(
     fleet.join("four", PeerFacts(cpu_slots=32, ram_bytes=node_gib * GIB, gpus=gpus, feature_level=level))
     assert len(set_values(fleet, "training.gpus=4")) == warnings
     assert read_sizes(fleet.state.stored_configs[KEY])[0] == reserved_gib
+    set_values(fleet, "training.gpus=1")
+    assert read_sizes(fleet.state.stored_configs[KEY]) == ONE_GPU
 
 
 def test_a_starved_config_is_warned_until_it_has_the_recommended_values(fleet: ThroughputSimulation) -> None:
