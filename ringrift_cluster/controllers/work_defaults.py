@@ -19,6 +19,7 @@ from statemachine.commands.work import AddWork, AddWork2
 from statemachine.feature_levels import CHAINED_WORK
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.search_depth import SIMULATIONS
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
@@ -161,6 +162,8 @@ def describe_invalid_stage_params(state: State, config: GameConfig, previous: Ga
             reason = explain_unsupported_engine(state, stage.template, params)
             if template is not None and not reason:
                 reason = describe_invalid_value(template.argv, dict(params.items() - previous_values))
+            if reason and kind == "selfplay" and params.get(SIMULATIONS) == "auto":
+                reason += "; only `configs set` and `configs create` accept auto, and a branch follows its parent"
             if reason:
                 return f"{kind}: {reason}"
     return ""

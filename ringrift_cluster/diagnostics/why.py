@@ -407,21 +407,21 @@ class SchedulingExplainer:
             )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._pick_pending_item_per_queue())
-        test_limits = [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
+        node_limits = [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
+        if name in self._forecast.next_pass.surplus.positions:
+            node_limits.insert(0, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
         if not waiting:
             text = f"{activity}, and no items are pending"
-            idle_reasons = test_limits
+            idle_reasons = node_limits
             for key, config in sample_evenly([*state.configs().items()]):
                 if config.enabled:
                     wait = self.pipelines.explain_idle_stage(key, "selfplay")
                     idle_reasons.append(Obstacle("no_work", f"{key}: {wait.sentence}"))
-            if name in self._forecast.next_pass.surplus.positions:
-                idle_reasons.insert(0, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
             if not idle_reasons:
                 text += "; run `ringrift-node configs show` to see the next step of each config"
                 idle_reasons.append(Obstacle("no_work", text))
             return _build_explanation(peer.status, text, idle_reasons)
-        obstacles = test_limits
+        obstacles = node_limits
         for key in sample_evenly([*state.configs()]):
             _, origin = self.pipelines.find_origin_of_wait(key)
             if origin.is_fault:

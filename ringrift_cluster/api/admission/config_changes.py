@@ -213,8 +213,8 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
         for path in dict.fromkeys([*requested_paths, *changed_paths])
     ]
-    changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
     warnings = list_changed_value_warnings(state, new_config, changes)
+    changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
     warnings += learner_values.check_values_take_effect(new_parameters, paths_by_name)
     warnings += list_pacing_warnings(state, key, config, new_config)
     warnings += config_depth.list_depth_warnings(new_config, requested_paths)

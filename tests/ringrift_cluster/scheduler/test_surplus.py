@@ -60,6 +60,13 @@ def test_a_burst_waits_instead_of_keeping_paid_machines(gpu: str, work_type: str
     assert explainer.explain_node(pipeline.state.peers["f"]).reasons[0].code == "surplus"
 
 
+def test_an_unrelated_waiting_item_does_not_hide_that_a_machine_is_surplus() -> None:
+    pipeline = build_rented_fleet()
+    pipeline.cluster.apply_steps(sm.add_work("large", needs=replace(pipeline.needs, gpus=8)))
+    explanation = SchedulingExplainer(pipeline.state).explain_node(pipeline.state.peers["f"])
+    assert explanation.reasons[0].code == "surplus"
+
+
 def test_a_surplus_machine_is_no_sign_of_a_stall() -> None:
     pipeline = build_rented_fleet()
     for name in "abc":

@@ -32,6 +32,7 @@ def read_search(cluster: Cluster, key: str = "hex") -> tuple[int, int]:
     [
         ("configs set hex simulations=8", "hex", (8, 4)),
         ("configs set hex simulations=16", "hex", (16, 8)),
+        (f"configs create new {' '.join(HEX)} simulations=auto", "new", (64, 16)),
         ("configs set hex simulations=16 max_simulations=24", "hex", (24, 12)),
         ("configs set hex max_simulations=0", "hex", (8, 4)),
         ("configs set hex gate.simulations=16 considered=6", "hex", (64, 6)),
@@ -40,7 +41,6 @@ def read_search(cluster: Cluster, key: str = "hex") -> tuple[int, int]:
         ("configs copy hex new simulations=8", "new", (8, 4)),
         (f"configs create new {' '.join(HEX)} --simulations 8", "new", (8, 4)),
         (f"configs create new {' '.join(HEX)} simulations=16", "new", (16, 8)),
-        (f"configs create new {' '.join(HEX)} simulations=auto", "new", (64, 16)),
         ("branch start hex new channels=16 simulations=32", "hex.new", (32, 16)),
         ("branch start hex new channels=16 simulations=32", "hex.new-control", (64, 16)),
     ],
@@ -68,8 +68,9 @@ def test_auto_restores_the_range(cluster: Cluster) -> None:
     cluster.run("configs", "set", "hex", "max_simulations=100")
     config = cluster.get_config()
     for old, new in (("auto", "500"), ("500", "auto"), ("auto", "auto")):
-        change = cluster.run("configs", "set", "hex", f"simulations={new}")["values"][0]
-        assert (change["old"], change["new"]) == (old, new)
+        result = cluster.run("configs", "set", "hex", f"simulations={new}")
+        change = result["values"][0]
+        assert (change["old"], change["new"], result["warnings"]) == (old, new, [])
     assert cluster.get_config() == config
     read_search(cluster)
     entries = [
