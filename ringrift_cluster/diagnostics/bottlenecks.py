@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from functools import cached_property
 
 from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
+from ringrift_cluster.controllers.training.machine_shares import compute_usable_shares
 from ringrift_cluster.controllers.training.selfplay_fleet import (
     SelfplayFleet,
     compute_mean_games_per_job,
     measure_selfplay_fleets,
 )
 from ringrift_cluster.controllers.training.selfplay_limits import fills_cluster
-from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
 from ringrift_cluster.diagnostics.training_advice import (
     advise_on_automatic_depth,
     advise_on_more_gpus,
+    advise_on_more_machines,
     advise_on_search_factor,
 )
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
@@ -63,7 +63,8 @@ class BottleneckFinder:
         self._nodes = get_node_cache(state)
         self._nodes.refresh(state)
         enabled_configs = {key: config for key, config in state.configs().items() if config.enabled}
-        self._shares = compute_machine_shares(state, enabled_configs)
+        self._fleets = measure_selfplay_fleets(state, self._nodes)
+        self._shares = compute_usable_shares(state, enabled_configs, self._fleets)
         self._games_per_job = compute_mean_games_per_job(state, self._nodes)
         self._idle_slots: dict[Needs, int] = {}
 
@@ -100,7 +101,8 @@ class BottleneckFinder:
             limit = limit or _describe_training(state, key, config, idle_text, own_slots, self._fleets.get(key))
             limit = limit or _describe_startup(state, key, config, machine_time)
         if limit is None and machine_time is not None:
-            limit = BottleneckKind.SELFPLAY, "self-play", "more machines would play more games"
+            advice = advise_on_more_machines(state, key, self._fleets.get(key))
+            limit = BottleneckKind.SELFPLAY, "self-play", advice or "more machines would play more games"
         if limit is None:
             return None
         kind, summary, advice = limit
@@ -108,10 +110,6 @@ class BottleneckFinder:
         if surplus_machines:
             summary += f" ({format_count(surplus_machines, 'surplus machine')})"
         return Bottleneck(kind, summary, advice, machine_time, surplus_machines)
-
-    @cached_property
-    def _fleets(self) -> dict[str, SelfplayFleet]:
-        return measure_selfplay_fleets(self._state, self._nodes)
 
     def _count_idle_slots(self, needs: Needs) -> int:
         if needs not in self._idle_slots:
@@ -256,10 +254,11 @@ def _describe_training(
             reason = describe_size_limits(state, key, config)[path]
             return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
     remedies = []
-    if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, slots)):
+    if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, fleet, slots)):
         remedies.append(depth_advice)
     elif fleet is not None:
-        remedies.append(advise_on_search_factor(state, key, config, fleet, slots))
+        machine_advice = advise_on_more_machines(state, key, fleet)
+        remedies.append(machine_advice or advise_on_search_factor(state, key, config, fleet, slots))
         remedies.append(advise_on_more_gpus(state, key, config, fleet))
     advice = "; ".join(filter(None, remedies)) or "only faster training would use more games"
     automatic_sizes = _advise_automatic_sizes(state, key, config, ("window_games", "steps_per_thousand_games"))

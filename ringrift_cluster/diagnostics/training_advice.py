@@ -6,7 +6,11 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
-from ringrift_cluster.controllers.training.search_depth import can_use_spare_machines
+from ringrift_cluster.controllers.training.search_depth import (
+    can_use_spare_machines,
+    compute_depth_allowed_by_timeout,
+    compute_remaining_depth_factor,
+)
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
 from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
@@ -23,7 +27,13 @@ MIN_SEARCH_FACTOR = 1.3
 GPU_COUNTS = (4, 2)
 
 
-def advise_on_automatic_depth(state: State, key: str, config: GameConfig, slots: float) -> str:
+def advise_on_more_machines(state: State, key: str, fleet: SelfplayFleet | None) -> str:
+    """Return the use of further machines while the search can deepen, or else an empty string."""
+    can_deepen = fleet is not None and compute_remaining_depth_factor(state, key, fleet) > 1
+    return "more machines would play more games or deepen the search" if can_deepen else ""
+
+
+def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
     """Return how the built-in search comes to use the spare machines, or an empty string if it cannot use them."""
     depth = read_config_depth(config)
     is_builtin = runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay")
@@ -36,6 +46,8 @@ def advise_on_automatic_depth(state: State, key: str, config: GameConfig, slots:
         return f"for better games, {describe_config_change(state, key, 'selfplay.simulations', 'auto')}"
     if reason := describe_size_limits(state, key, config).get(DEPTH_PATH):
         return f"give self-play more memory or time; it gets {reason}"
+    if depth >= compute_depth_allowed_by_timeout(state, fleet):
+        return "a deeper search needs a smaller games_per_job or a longer timeout for self-play"
     if depth < config.selfplay.max_simulations:
         return f"the search deepens by itself, and now has {depth:,} simulations"
     max_depth = str(min(4 * depth, MAX_SIMULATIONS))

@@ -14,8 +14,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.match_budget import MATCH_SHARE
 from ringrift_cluster.scheduler.node_selection import MIN_PENALIZED_FAILURES
+from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.accounting.prices import current_price_microcents
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.jobs.quarantine import node_failure_count
@@ -52,8 +54,30 @@ class Surplus:
 
 def get_usable_job_count(state: State, key: str, config: GameConfig) -> int:
     """Return the number of concurrent self-play jobs whose games training can use, or 0 if no such limit applies."""
-    row = state.sizes.get(state.find_owner_of_sizes(key))
-    return row.sizes.usable_jobs if row is not None and config.training.is_automatic("ahead_games") else 0
+    owner = state.find_owner_of_sizes(key)
+    row = state.sizes.get(owner)
+    jobs = row.sizes.usable_jobs if row is not None and config.training.is_automatic("ahead_games") else 0
+    if not jobs or owner == key:
+        return jobs
+    depth, owner_depth = find_current_depth(state, key), find_current_depth(state, owner)
+    if not depth or not owner_depth or depth == owner_depth:
+        return jobs
+    # The trainer's slots and the one spare job do not depend on the depth.
+    constant_jobs = min(_count_trainer_slots(state, owner) + 1, jobs - 1)
+    return math.ceil(constant_jobs + (jobs - constant_jobs) * depth / owner_depth)
+
+
+def _count_trainer_slots(state: State, key: str) -> float:
+    """Return the self-play jobs that a config's trainer displaces on its latest node."""
+    config, timings = state.stored_configs[key], state.timings.get(key)
+    training, selfplay = state.resource_needs(config.training.stage), state.resource_needs(config.selfplay.stage)
+    if not selfplay.gpus:
+        return training.cpu_slots * training.nodes / max(selfplay.cpu_slots, 1)
+    node = state.peers.get(timings.training_node or "") if timings else None
+    if node is None:
+        return 0
+    slots = count_selfplay_jobs_fitting_node(state, node, selfplay, build_max_jobs_per_gpu_function(state))
+    return training.gpus * training.nodes * slots / max(len(node.facts.gpus), 1)
 
 
 def is_packed_item(item: Work) -> bool:

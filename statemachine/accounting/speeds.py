@@ -17,7 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.accounting import job_sizes
-from statemachine.accounting.depth_scaling import convert_to_measured_depth
+from statemachine.accounting.depth_scaling import align_speeds_with_job
 from statemachine.accounting.program_limits import limit_job_games
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import SPEED_MEASUREMENT
@@ -130,7 +130,9 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
         if not duration_ms:
             return
     key = speed_key(job.work_type, job.config, device, sharer_count)
-    speed = convert_to_measured_depth(txn.state, job, games * HOUR_MS // duration_ms)
+    speed = games * HOUR_MS // duration_ms
+    if not align_speeds_with_job(txn, job, speed, median_games_per_hour(txn.speeds.get(key))):
+        return
     row = txn.speeds.get(key)
     if row is None:
         evict_oldest_row_if_table_full(txn.speeds)

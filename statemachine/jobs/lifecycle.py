@@ -231,7 +231,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         exit_code=cmd.exit_code,
     )
     game_count = cmd.counts.get("games", 0)
-    depth_scaling.update_measured_depth(txn, job)
+    depth_scaling.update_timing_unit(txn, job)
     speeds.record_job_speed(txn, job, game_count)
     usage.record_job_usage(txn, job, game_count, has_result=True)
     spending.record_job_spending(txn, job)

@@ -21,7 +21,7 @@ from statemachine.state import State
 #: The lowest depth by the positions that self-play has produced. Imported games have no such positions.
 SIMULATIONS_BY_POSITIONS = {200_000: 16, 600_000: 32, 2_000_000: 64}
 #: The depths to which a surplus is rounded up.
-DEPTHS = sorted(factor * 2**exponent for factor in (2, 3) for exponent in range(12))
+DEPTHS: list[int] = sorted(factor * 2**exponent for factor in (2, 3) for exponent in range(12))
 #: A new depth exceeds the balanced depth by at least the first factor. The depth falls beyond the second factor.
 DEPTH_MARGIN, MAX_DEPTH_MARGIN = 1.2, 2.2
 #: The depth is at most this multiple of a depth with which a job has succeeded.
@@ -42,7 +42,7 @@ def choose_depth(state: State, key: str, fleet: SelfplayFleet, share: float) -> 
         balanced_depth = load * depth
         rounded_depth = next((value for value in DEPTHS if value >= DEPTH_MARGIN * balanced_depth), DEPTHS[-1])
         depth = rounded_depth if balanced_depth > lowest_depth else lowest_depth
-    depth = min(max(depth, lowest_depth), _compute_highest_depth(state, key))
+    depth = min(max(depth, lowest_depth), _compute_highest_depth(state, key, fleet))
     return depth if depth > own_depth else 0
 
 
@@ -53,12 +53,46 @@ def _compute_lowest_depth(state: State, key: str) -> int:
     return max([read_config_depth(state.stored_configs[key]), *depths])
 
 
-def _compute_highest_depth(state: State, key: str) -> int:
+def _compute_highest_depth(state: State, key: str, fleet: SelfplayFleet) -> int:
     """Return the depth to which the search of a config may rise now."""
     config = state.stored_configs[key]
     working_depth = max(get_size_history(state, key, SIMULATIONS).working_size, read_config_depth(config))
-    depth = min(MAX_RISE_FACTOR * working_depth, config.selfplay.max_simulations)
-    return apply_size_limit(state, key, SIMULATIONS, depth)
+    return min(MAX_RISE_FACTOR * working_depth, compute_max_depth(state, key, fleet))
+
+
+def compute_max_depth(state: State, key: str, fleet: SelfplayFleet) -> int:
+    """Return the automatic depth that a config would reach with any number of machines."""
+    config = state.stored_configs[key]
+    depth = min(config.selfplay.max_simulations, compute_depth_allowed_by_timeout(state, fleet))
+    return max(apply_size_limit(state, key, SIMULATIONS, depth), read_config_depth(config))
+
+
+def compute_depth_allowed_by_timeout(state: State, fleet: SelfplayFleet) -> int:
+    """Return the depth at which a job with a fixed number of games takes half its timeout on the slowest machine."""
+    config = state.stored_configs[fleet.key]
+    selfplay = config.selfplay
+    if selfplay.job_ms or config.training.is_automatic("games_per_job"):
+        return DEPTHS[-1]
+    timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
+    job_ms = max(estimate.estimate_duration_ms(selfplay.games_per_job) for _, estimate in fleet.groups)
+    depth = find_current_depth(state, fleet.key)
+    allowed_depth = depth * timeout_ms / 2 / max(job_ms, 1)
+    # Without the margin, noise would alternate between two depths.
+    rounded_depth = max((value for value in DEPTHS if DEPTH_MARGIN * value <= allowed_depth), default=0)
+    return max(rounded_depth, depth) if depth <= allowed_depth else rounded_depth
+
+
+def does_depth_follow_machines(state: State, key: str) -> bool:
+    configs = state.stored_configs[key], state.stored_configs[state.index.root_config(key)]
+    return all(is_depth_automatic(config) and can_use_spare_machines(config) for config in configs)
+
+
+def compute_remaining_depth_factor(state: State, key: str, fleet: SelfplayFleet) -> float:
+    """Return the factor by which further machines could deepen the search of a config or branch."""
+    if not does_depth_follow_machines(state, key):
+        return 1
+    root = state.index.root_config(key)
+    return compute_max_depth(state, root, fleet) / find_current_depth(state, root)
 
 
 def compute_min_search_job_ms(state: State, key: str, fleet: SelfplayFleet) -> float:
@@ -76,12 +110,12 @@ def count_jobs_of_deeper_search(state: State, key: str, fleet: SelfplayFleet, sh
     The number includes the margin of a new depth. Noise therefore cannot rent a machine that would then be surplus.
     """
     config, root = state.stored_configs[key], state.index.root_config(key)
-    if not all(is_depth_automatic(row) and can_use_spare_machines(row) for row in (config, state.stored_configs[root])):
+    if not does_depth_follow_machines(state, key):
         return 0
     training_rate = _measure_max_training_rate(state, fleet.key)
     if training_rate is None:
         return 0
-    depth_ratio = _compute_highest_depth(state, root) / find_current_depth(state, root)
+    depth_ratio = _compute_highest_depth(state, root, fleet) / find_current_depth(state, root)
     games_per_ms = training_rate * depth_ratio / DEPTH_MARGIN
     training_slots = throughput.count_slots_taken_by_training(state, config, fleet)
     return fleet.count_slots_for_rate(games_per_ms, state.configs()[key].selfplay.job_ms, training_slots, share) + 1

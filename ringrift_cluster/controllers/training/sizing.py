@@ -15,13 +15,13 @@ Measurements are noisy, so a size changes only if its target has moved far from 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.training import throughput
 from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
+from ringrift_cluster.controllers.training.machine_shares import compute_share_of_busiest_trainer, compute_usable_shares
 from ringrift_cluster.controllers.training.search_depth import choose_depth, compute_min_search_job_ms
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
@@ -38,7 +38,6 @@ from statemachine.commands import Command
 from statemachine.commands.configs import LimitKind, ResizeConfig
 from statemachine.jobs.timings import estimate_training_start_ms
 from statemachine.schema.branches import BranchStatus
-from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import read_config_depth
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Sizes
@@ -78,32 +77,22 @@ TRAINING_MARGIN = 3
 def resize_configs(state: State) -> list[Command]:
     """Adjust the jobs, the generations and the lead of self-play to the measured speeds of the current machines."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
-    shares = compute_machine_shares(state, configs)
+    fleets = measure_selfplay_fleets(state)
+    shares = compute_usable_shares(state, configs, fleets)
     commands: list[Command] = []
-    for key, fleet in measure_selfplay_fleets(state).items():
+    for key, fleet in fleets.items():
         if key not in configs or state.find_owner_of_sizes(key) != key:
             continue
         current = state.sizes[key].sizes if key in state.sizes else Sizes()
-        depth = choose_depth(state, key, fleet, shares[key])
+        share = compute_share_of_busiest_trainer(state, key, fleet, shares)
+        depth = choose_depth(state, key, fleet, share)
         if depth == current.simulations:
-            sizes = replace(_choose_sizes(state, key, current, fleet, shares[key]), simulations=depth)
+            sizes = replace(_choose_sizes(state, key, current, fleet, share), simulations=depth)
         else:
             sizes = _change_depth(state, key, current, depth)
         if sizes != current:
             commands.append(ResizeConfig(key, sizes))
     return commands
-
-
-def compute_machine_shares(state: State, configs: Mapping[str, GameConfig]) -> dict[str, float]:
-    """Return each config's part of the GPUs or CPU slots, by its weight. Actual shares vary too much for sizing."""
-    weights: dict[bool, dict[str, float]] = {True: {}, False: {}}
-    for key, config in configs.items():
-        root = state.index.root_config(key)
-        family = [configs[name] for name in (root, *state.index.branches.get(root, ())) if name in configs]
-        part_of_family = max(config.weight, 1) / sum(max(member.weight, 1) for member in family)
-        uses_gpus = state.resource_needs(config.selfplay.stage).gpus > 0
-        weights[uses_gpus][key] = max(configs.get(root, config).weight, 1) * part_of_family
-    return {key: weight / sum(pool.values()) for pool in weights.values() for key, weight in pool.items()}
 
 
 def _change_depth(state: State, key: str, current: Sizes, depth: int) -> Sizes:
@@ -125,6 +114,8 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     slot_rate = fleet.estimate_games_per_slot_ms(job_ms, training_slots)
     rate_beside_training = slot_rate * max(share * fleet.slots - training_slots, 0)
     steps_percent = _choose_steps_percent(state, key, current, rate_beside_training)
+    if steps_percent > current.steps_percent and _has_search_backlog(state, key, fleet, job_ms, steps_percent):
+        steps_percent = current.steps_percent
     trainer = throughput.measure_trainer(state, key, config, state.totals[key], steps_percent)
 
     if trainer is None and config.training.steps_per_thousand_games:
@@ -156,7 +147,7 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         games_during_training = min(games_during_training, trainer.largest_generation)
         lead_games += max(games_during_training - games_between, 0)
         if usable_part == 1:
-            # After machines have left, the games that they played must not stop the remaining machines.
+            # After machines have left or the search has deepened, the earlier games must not stop the machines.
             lead_games = max(lead_games, (min(backlog_games, trainer.max_games) - games_between) / LEAD_MARGIN)
     return Sizes(
         job_ms=job_ms,
@@ -167,6 +158,21 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
         usable_jobs=settle_usable_jobs(current.usable_jobs, usable_jobs + 1, share * fleet.slots),
         takes_turns=fleet.gpus > 0 and training_slots >= fleet.slots,
     )
+
+
+def _has_search_backlog(state: State, key: str, fleet: SelfplayFleet, job_ms: int, steps_percent: int) -> bool:
+    """Return whether too many games wait for these steps. After a search has deepened, they could take hours."""
+    config, totals = state.stored_configs[key], state.totals[key]
+    trainer = throughput.measure_trainer(state, key, config, totals, steps_percent)
+    if (
+        trainer is None
+        or not state.timings[key].simulations
+        or not config.training.is_automatic("steps_per_thousand_games")
+    ):
+        return False
+    generation = max(trainer.largest_generation, fleet.count_games_in_flight(job_ms), config.training.games_between)
+    # Usually one generation is being trained while the next is being played.
+    return totals.untrained_game_count > 2 * generation
 
 
 def _has_training_node_left(state: State, key: str) -> bool:

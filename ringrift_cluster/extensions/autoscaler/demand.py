@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
+from ringrift_cluster.controllers.training.machine_shares import compute_machine_shares, compute_max_share
 from ringrift_cluster.controllers.training.search_depth import count_jobs_of_deeper_search, is_deepened_item
 from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.selfplay_limits import compute_selfplay_job_limit
-from ringrift_cluster.controllers.training.sizing import compute_machine_shares
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
@@ -161,8 +161,8 @@ def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Need
 def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:
     """Return the jobs of each config, including those for which its search would deepen.
 
-    A search deepens only with its config's share of the machines. The fleet therefore grows only while all configs can
-    use their shares. Further machines would be surplus, and would be returned and rented again.
+    A search deepens only with its config's share of the machines. If another config neither uses its share nor
+    passes it on, further machines would be surplus, and would be returned and rented again.
     """
     configs = {key: config for key, config in state.configs().items() if config.enabled}
     if not any(config.selfplay.max_simulations for config in configs.values()):
@@ -170,14 +170,16 @@ def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, floa
     shares, fleets = compute_machine_shares(state, configs), measure_selfplay_fleets(state)
     uses_gpus = {key: state.resource_needs(config.selfplay.stage).gpus > 0 for key, config in configs.items()}
     usable_slots = {True: math.inf, False: math.inf}
+    deeper_jobs = {}
     for key in configs:
         jobs, fleet = jobs_by_config.get(key, 0), fleets.get(state.find_owner_of_sizes(key))
-        if jobs and fleet is not None:
-            jobs = max(jobs, count_jobs_of_deeper_search(state, key, fleet, shares[key]))
-        usable_slots[uses_gpus[key]] = min(usable_slots[uses_gpus[key]], jobs / shares[key])
+        deeper_jobs[key] = count_jobs_of_deeper_search(state, key, fleet, shares[key]) if fleet else 0
+        max_share = compute_max_share(state, key, fleets)
+        if max_share == math.inf or (max_share and not jobs):
+            usable_slots[uses_gpus[key]] = min(usable_slots[uses_gpus[key]], jobs / shares[key])
     # A rounding error must not rent a machine.
     share_jobs = {key: round(shares[key] * usable_slots[uses_gpus[key]], 6) for key in configs}
-    return {key: max(jobs, share_jobs[key]) for key, jobs in jobs_by_config.items()}
+    return {key: max(jobs, min(deeper_jobs[key], share_jobs[key])) for key, jobs in jobs_by_config.items()}
 
 
 class SelfplayDemand:

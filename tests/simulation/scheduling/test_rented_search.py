@@ -88,7 +88,7 @@ def test_launches_end_at_the_cap() -> None:
     assert read_depth(fleet) == 3 * LOWEST_DEPTH
 
 
-def test_no_machine_is_wanted_for_a_depth_that_the_share_of_a_config_cannot_reach() -> None:
+def test_only_a_config_that_keeps_an_unused_share_stops_rentals_for_a_deeper_search() -> None:
     fleet = start_fleet(1, 2_048, fill_budget=True, max_nodes=3)
     fleet.run(HOUR_S / 4)
 
@@ -99,4 +99,14 @@ def test_no_machine_is_wanted_for_a_depth_that_the_share_of_a_config_cannot_reac
     assert count_wanted_jobs() > usable_jobs
     config = build_config(0)
     fleet.set_config("idle", replace(config, selfplay=replace(config.selfplay, stock=0)))
+    assert count_wanted_jobs() > usable_jobs
+    fleet.set_config("without-model", config)
     assert count_wanted_jobs() == usable_jobs
+
+
+def test_the_search_takes_the_rented_machines_that_another_config_cannot_use() -> None:
+    fleet = start_fleet(1, 2_048, fill_budget=True, budget_cents=20 * OFFER.cents)
+    fleet.set_config("fixed", build_config(0))
+    fleet.run(2 * HOUR_S)
+    assert (len(fleet.cloud.machines), len(fleet.cloud.created)) == (20, 19)
+    assert fleet.find_bottleneck(KEY).surplus_machines == 0

@@ -5,11 +5,13 @@ from __future__ import annotations
 from itertools import groupby
 
 import pytest
+from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
 from statemachine.schema.jobs import Job
 from statemachine.settings.search_depth import read_config_depth, read_depth
+from tests.bench.fleet_scaling import OthelloFleet
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
 pytestmark = pytest.mark.system
@@ -64,3 +66,21 @@ def test_the_depth_falls_when_other_configs_take_their_share(fleet: ThroughputSi
     depths = record_depths(fleet, 10)
     assert depths == sorted(depths, reverse=True)
     assert 2 * depths[-1] <= depths[0]
+
+
+def test_the_waiting_games_of_a_shallow_search_do_not_stop_a_deeper_search() -> None:
+    facts = measure_game_properties(KEY)
+    sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
+    config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True, has_fixed_depth=True)
+    fleet = OthelloFleet(1)
+    fleet.step_s = 10
+    fleet.add_nodes(12, gpu=H100)
+    fleet.set_config(KEY, config)
+    fleet.run(3_600)
+    stage = replace(config.selfplay.stage, params=config.selfplay.stage.params | {"simulations": "1024"})
+    fleet.set_config(KEY, replace(config, selfplay=replace(config.selfplay, stage=stage)))
+    fleet.run(1_200)
+    assert sum(job.work_type == "selfplay" for job in fleet.list_live_jobs()) >= 36
+    generation_count = len(fleet.history)
+    fleet.run(1_800)
+    assert len(fleet.history) > generation_count

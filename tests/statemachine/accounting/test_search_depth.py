@@ -24,6 +24,7 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.feature_levels import AUTOMATIC_DEPTH
 from statemachine.jobs.hung_jobs import explain_if_hung
+from statemachine.schema.figures import speed_key
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Timing
 from statemachine.settings.game_configs import GameConfig, SizeName, Stage
@@ -130,17 +131,56 @@ def test_jobs_of_any_depth_have_the_same_duration_and_speed(is_fixed_by_user) ->
     cluster.set_depth(64)
     if is_fixed_by_user:
         cluster.apply_steps(change_setting(f"config/{CONFIG}", build_searching_config(max_depth=0, simulations="64")))
-    for depth in (64, 8, 64, 16):
+    for depth in (64, 8, 64, 16, 64):
         assert START_MS + cluster.search(depth) * depth * SIMULATION_MS == pytest.approx(20_000, rel=0.05)
     (speed,) = (row for row in cluster.state.speeds.values() if row not in other_speeds)
     assert speed.games_per_hour == pytest.approx([3_600_000 / 64 / SIMULATION_MS] * 5, rel=0.05)
 
 
-def test_the_timings_of_a_fixed_depth_are_not_mixed_with_later_timings() -> None:
+def test_the_first_job_of_a_new_depth_converts_the_speeds_of_all_sharing_levels() -> None:
+    cluster = SearchingCluster()
+    (speed,) = cluster.state.speeds.values()
+    shared_key = speed_key("selfplay", CONFIG, speed.device, 2)
+    shared_speed = replace(speed, sharers=2, games_per_hour=(30_000,))
+    cluster.state.speeds[shared_key] = cluster.state.index.speeds[CONFIG][shared_key] = shared_speed
+    cluster.set_depth(16)
+    cluster.search(32)
+    assert list(cluster.state.speeds.values()) == [speed, shared_speed]
+    cluster.run_job(cluster.build_item(16), Purpose.SELFPLAY, lambda games: START_MS + games * 24 * SIMULATION_MS)
+    assert cluster.state.speeds[shared_key].games_per_hour == pytest.approx([10_000], rel=0.05)
+
+
+def test_jobs_keep_their_duration_when_a_fixed_depth_is_raised() -> None:
     cluster = SearchingCluster(build_searching_config(max_depth=0))
     games = cluster.search(8)
-    cluster.apply_steps(change_setting(f"config/{CONFIG}", build_searching_config()))
-    assert max(cluster.search(8) for _ in range(4)) == pytest.approx(games, rel=0.05)
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", build_searching_config(max_depth=0, simulations="128")))
+    assert cluster.search(128) == pytest.approx(games / 16, rel=0.05)
+
+
+def test_timings_in_games_are_converted_and_lockstep_returns_to_games() -> None:
+    cluster = SearchingCluster(build_config())
+    games = cluster.search(8)
+    config = build_searching_config(simulations="16")
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
+    assert [cluster.search(8), cluster.search(16)] == pytest.approx([games, games / 2], rel=0.05)
+    lockstep = replace(config, training=replace(config.training, pacing="lockstep"))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", lockstep))
+    games = cluster.search(16)
+    assert [sample.size for sample in cluster.state.timings[CONFIG].selfplay["cpu"].recent] == [games]
+
+
+@pytest.mark.parametrize("initial_depth", [8, 256])
+def test_a_job_of_a_fixed_size_fits_into_half_of_its_timeout(initial_depth: int) -> None:
+    config = build_searching_config("games_per_job")
+    stage = replace(config.selfplay.stage, timeout_ms=80_000)
+    cluster = SearchingCluster(replace(config, selfplay=replace(config.selfplay, job_ms=0, stage=stage)))
+    cluster.search(8, counts={"games": 80, "positions": max(SIMULATIONS_BY_POSITIONS)})
+    cluster.set_depth(initial_depth)
+    for _ in range(5):
+        cluster.apply_steps(*resize_configs(cluster.state))
+        depth = find_current_depth(cluster.state, CONFIG)
+        cluster.search(depth)
+    assert 20_000 < START_MS + 80 * depth * SIMULATION_MS <= 40_000
 
 
 def test_a_deeper_job_of_a_fixed_size_may_be_silent_for_longer() -> None:
