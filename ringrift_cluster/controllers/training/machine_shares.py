@@ -46,7 +46,9 @@ def compute_max_share(state: State, key: str, fleets: Mapping[str, SelfplayFleet
     usable_jobs = get_usable_job_count(state, key, config)
     if fleet is None or not usable_jobs:
         return math.inf
-    playing_share = max(usable_jobs / fleet.slots - training_share, 1 / fleet.slots)
+    # The usable jobs are rounded up and include a spare job. A machine that was left for those would be idle.
+    busy_slots = usable_jobs - 2
+    playing_share = max(busy_slots / fleet.slots - training_share, 1 / fleet.slots)
     return training_share + playing_share * compute_remaining_depth_factor(state, key, fleet)
 
 

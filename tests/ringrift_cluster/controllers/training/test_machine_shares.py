@@ -30,7 +30,7 @@ def compute_shares(state: State) -> dict[str, float]:
 
 @pytest.mark.parametrize(
     ("stock", "max_depth", "usable_jobs", "share"),
-    [(0, 256, 0, 1), (2, 0, 10, 0.9), (2, 16, 10, 0.81), (2, 256, 10, 0.5), (2, 0, 70, 0.5), (2, 0, 0, 0.5)],
+    [(0, 256, 0, 1), (2, 0, 12, 0.9), (2, 16, 12, 0.81), (2, 256, 10, 0.5), (2, 0, 70, 0.5), (2, 0, 0, 0.5)],
 )
 def test_a_search_gets_the_share_that_another_config_cannot_use(stock, max_depth, usable_jobs, share) -> None:
     cluster, config = SearchingCluster(), build_searching_config(max_depth=max_depth)
