@@ -208,7 +208,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     for step in config.steps:
         takes = _select_upstream_outputs(state, items[-1], step.stage) if items else []
         params = _select_params_used_by_stage(state, step.stage, progress_params)
-        step_id = choose_stage_id(state, name, step.name)
+        step_id = _choose_earlier_stage_id(state, name, step.name)
         item = build_stage_item(step_id, step.name, key, step.stage, params=params, takes=takes)
         items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))
 
@@ -272,6 +272,14 @@ def _build_head_inputs(head: LineStep) -> tuple[Input, ...]:
 def choose_stage_id(state: State, training: str, stage: str) -> str:
     """Return the ID of a stage before or after a training item."""
     return generated_ids.skip_taken_id(generated_ids.build_stage_id(training, stage), state.work)
+
+
+def _choose_earlier_stage_id(state: State, training: str, stage: str) -> str:
+    """Keep a stage that a previous leader has queued, but not the unsuccessful stage of an expired training item."""
+    name = choose_stage_id(state, training, stage)
+    while name in state.work and state.work[name].status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
+        name = generated_ids.skip_taken_id(f"{name}_1", state.work)
+    return name
 
 
 def _choose_later_stage_id(state: State, training: str, stage: str) -> str:

@@ -216,13 +216,15 @@ def test_training_gets_past_states_that_cannot_be_exported(pacing: str) -> None:
     assert state.totals[KEY].training_jobs > last_bad_job
 
 
-def test_a_training_item_does_not_inherit_the_export_of_an_expired_item_with_its_id() -> None:
+def test_a_training_item_does_not_inherit_the_stages_of_an_expired_item_with_its_id() -> None:
     fleet = FailingFleet(build_chained_config())
     state = fleet.state
     fleet.run_until(lambda: find_unfinished_training_item(state, KEY))
     name = find_unfinished_training_item(state, KEY).work
+    (first_stage,) = state.work[name].spec.depends_on
     fleet.apply(CancelWork(name, "the export is cancelled too"))
+    fleet.apply(CancelWork(first_stage, "nothing reads its outputs"))
     del state.work[name]  # One log entry handles only some of the deadlines that have passed.
-    *_, training, export = queue_training(state)
+    preprocessing, training, export = queue_training(state)
     assert (training.work, training.params[NEXT_ITEM]) == (name, export.work)
-    assert export.work not in state.work
+    assert not {preprocessing.work, export.work} & state.work.keys()
