@@ -223,7 +223,7 @@ def test_a_training_item_does_not_inherit_the_stages_of_an_expired_item_with_its
     name = find_unfinished_training_item(state, KEY).work
     (first_stage,) = state.work[name].spec.depends_on
     fleet.apply(CancelWork(name, "the export is cancelled too"))
-    fleet.apply(CancelWork(first_stage, "nothing reads its outputs"))
+    state.work[first_stage] = replace(state.work[first_stage], status=WorkStatus.FAILED)
     del state.work[name]  # One log entry handles only some of the deadlines that have passed.
     preprocessing, training, export = queue_training(state)
     assert (training.work, training.params[NEXT_ITEM]) == (name, export.work)
