@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.branches import TakeOverBranch
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
 from statemachine.origins import is_stage_item
@@ -45,6 +46,7 @@ class ProgressOracle:
         self._attempts_ms: Counter[str] = Counter()
         world.cluster.observers.append(self._check_registration)
         world.cluster.observers.append(self._observe_cancellation)
+        world.cluster.observers.append(self._observe_branch_promotion)
         training.head_observers.append(self._observe_head)
 
     def observe_start(self, job: Job) -> None:
@@ -63,6 +65,14 @@ class ProgressOracle:
         has_trained = item.spec.work_type == "training" and is_stage_item(item) and item.grants
         if has_trained and item.spec.config in self._explained_at_ms:
             self.expect_models(item.spec.config)
+
+    def _observe_branch_promotion(self, command: Command) -> None:
+        """The parent has shared its machines with the branch, and now continues that branch's training."""
+        if not isinstance(command, TakeOverBranch):
+            return
+        parent = self._world.state.branches[command.branch].spec.parent
+        if parent in self._explained_at_ms:
+            self.expect_models(parent)
 
     def expect_models(self, key: str) -> None:
         self._explained_at_ms[key] = self._world.now_ms
