@@ -110,7 +110,7 @@ def train_model(config: Any, budget_s: float) -> None:
         def wait_for_games(_seconds: float) -> None:
             if actors[0].exitcode is not None:
                 sys.exit(f"The actor exited with code {actors[0].exitcode}; see its log in {directory}.")
-            time.sleep(POLL_S)
+            time.sleep(POLL_S)  # The package polls its actor's queue, and this function replaces its own sleep.
 
         def broadcast_or_stop(step: str) -> None:
             cpu_s = measure_cpu_seconds()
