@@ -346,6 +346,8 @@ DISCONNECTED_VOTERS = 7
 SPEED_GROUPS = 7
 #: The fixed time of a trainer without a step schedule is work. The loading time of a trainer with one is start-up.
 TRAINING_OVERHEAD = 7
+#: A trainer can report the time of its steps. For other programs, only a small job lowers the estimated start-up.
+STEADY_START_UPS = 7
 #: Training is timed anew when its number of GPUs, or the batch size on them, changes.
 TRAINING_GPUS = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.

@@ -341,6 +341,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         start = f"Resuming at step {trainer.step:,} of {steps:,}" if trainer.step else f"Training for {steps:,} steps"
         print(f"{start} with {len(window):,} positions on {selected_device.name}.", flush=True)
     has_several_gpus = isinstance(group, distributed.ProcessGroup) and device.type != "cpu"
+    step_start_s = time.monotonic()
     while trainer.step < steps:
         # Agreeing on a stop waits for all GPUs, so several GPUs agree only when they have waited for the losses anyway.
         may_stop = not has_several_gpus or trainer.has_read_losses
@@ -356,6 +357,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
                 log.log_progress(trainer.step, trainer.metrics)
         if trainer.step % args.checkpoint_steps == 0:
             trainer.checkpoint(checkpoint_path, fingerprint)
+    step_s = time.monotonic() - step_start_s
     group.leave()
     if not group.is_primary:
         return EXIT_OK
@@ -367,6 +369,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         **_run_optional_step("the validation losses", no_metrics, validate, network, window),
         **_run_optional_step("the diagnostics", no_metrics, condition, network, window),
         "positions": str(len(window)),
+        "step_seconds": str(round(step_s)),
         "device": selected_device.name,
         **file_metrics,
     }

@@ -1,7 +1,7 @@
 """Estimates the duration of a job as a start-up time and a time per game or optimizer step.
 
-A program's start-up cannot be observed, so it is extrapolated from a small job and a large job. The small job bounds
-the error, because the start-up cannot exceed its duration.
+Unless a program reports the time of its steps, its start-up is extrapolated from a small job and a large job. The
+small job bounds the error, because the start-up cannot exceed its duration.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ from operator import attrgetter
 from statistics import median_low
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from statemachine.feature_levels import STEADY_START_UPS
 from statemachine.schema.timings import JobSample, PipelineTimings, Timing, WeightedJobs
 
 #: Number of recent jobs from which the start-up is estimated. The speed is an average over at least this many jobs.
@@ -27,6 +29,8 @@ MIN_SIZE_RATIO = 2
 MIN_AVERAGE_SIZE_RATIO = 8
 #: Small jobs whose durations differ by more than this factor show that the program has changed.
 MAX_MACHINE_RATIO = 3
+#: A new measurement moves an estimate one part in this many of the way, because machines and their load differ.
+SMOOTHING_DIVISOR = 4
 #: At least this fraction of a run counts as work, even if the job seems to be all start-up.
 MIN_WORK_DIVISOR = 8
 MAX_GROWTH_FACTOR = 4
@@ -67,9 +71,10 @@ class DurationEstimate(NamedTuple):
         return max(min(work_ms * self.size // self.work_ms, max_size), 1)
 
 
-def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int) -> Timing:
+def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int, level: int) -> Timing:
     if timing is None or timing.unit != unit or _is_outdated(timing.smallest, sample):
-        return Timing(unit, sample, (sample,), _add_weighted_job(WeightedJobs(), sample, 0), None, now_ms)
+        weighted = _add_weighted_job(WeightedJobs(), sample, 0)
+        return Timing(unit, sample, (sample,), weighted, _measure_fixed_ms((sample,)), now_ms)
     recent = (*timing.recent, sample)[-MAX_SAMPLES:]
     smallest = _choose_smallest_job(timing.smallest, sample)
     weighted = _add_weighted_job(timing.weighted, sample, now_ms - timing.at_ms)
@@ -77,10 +82,39 @@ def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int)
     if large_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
         large_job = max(reversed(recent), key=attrgetter("size"))
     fixed_ms = timing.fixed_ms
-    if large_job.size >= MIN_SIZE_RATIO * smallest.size:
-        extra_ms = max(large_job.run_ms - smallest.run_ms, 0)
-        fixed_ms = max(smallest.run_ms - smallest.size * extra_ms // (large_job.size - smallest.size), 0)
+    if sample.step_ms is not UNSET:
+        fixed_ms = _measure_fixed_ms(recent)
+    elif large_job.size >= MIN_SIZE_RATIO * smallest.size:
+        if fixed_ms is None or smallest is sample or level < STEADY_START_UPS:
+            fixed_ms = _extrapolate_fixed_ms(smallest, large_job)
+        else:
+            fixed_ms = _revise_fixed_ms(fixed_ms, sample, smallest, large_job)
     return Timing(unit, smallest, recent, weighted, fixed_ms, now_ms)
+
+
+def _measure_fixed_ms(samples: tuple[JobSample, ...]) -> int | None:
+    durations_ms = [sample.run_ms - sample.step_ms for sample in samples if sample.step_ms is not UNSET]
+    return median_low(durations_ms) if durations_ms else None
+
+
+def _extrapolate_fixed_ms(small_job: JobSample, large_job: JobSample) -> int:
+    extra_ms = max(large_job.run_ms - small_job.run_ms, 0)
+    return max(small_job.run_ms - small_job.size * extra_ms // (large_job.size - small_job.size), 0)
+
+
+def _revise_fixed_ms(fixed_ms: int, sample: JobSample, smallest: JobSample, large_job: JobSample) -> int:
+    """Only a new small job can lower the estimate.
+
+    An earlier small job may have run on a less busy machine. Beside that job, the slower large jobs would seem to
+    leave no time for a start-up.
+    """
+    if sample.size == smallest.size:
+        return _move_towards(fixed_ms, _extrapolate_fixed_ms(sample, large_job))
+    return max(fixed_ms, _move_towards(fixed_ms, _extrapolate_fixed_ms(smallest, large_job)))
+
+
+def _move_towards(estimate_ms: int, measured_ms: int) -> int:
+    return estimate_ms + (measured_ms - estimate_ms) // SMOOTHING_DIVISOR
 
 
 def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:
@@ -91,8 +125,7 @@ def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:
 def _choose_smallest_job(smallest: JobSample, sample: JobSample) -> JobSample:
     shorter_ms, longer_ms = sorted((smallest.run_ms, sample.run_ms))
     if sample.size == smallest.size and longer_ms <= MAX_MACHINE_RATIO * shorter_ms:
-        # The difference may be that of two machines, so the estimate moves only a part of the way.
-        return replace(sample, run_ms=(3 * smallest.run_ms + sample.run_ms) // 4)
+        return replace(sample, run_ms=_move_towards(smallest.run_ms, sample.run_ms))
     return sample if sample.size <= smallest.size else smallest
 
 

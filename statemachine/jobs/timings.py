@@ -20,7 +20,13 @@ from statemachine.accounting.durations import (
 )
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import INDEPENDENT_STAGES, SPEED_GROUPS, TRAINING_GPUS, TRAINING_OVERHEAD
+from statemachine.feature_levels import (
+    INDEPENDENT_STAGES,
+    SPEED_GROUPS,
+    STEADY_START_UPS,
+    TRAINING_GPUS,
+    TRAINING_OVERHEAD,
+)
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.gate_role import is_gate_required
 from statemachine.origins import get_item_origin
@@ -36,8 +42,8 @@ from statemachine.work import chains
 GAMES, STEPS = "games", "steps"
 #: Each training job reduces the accounts by one part in this many, so they cover about this many generations.
 ACCOUNTED_GENERATIONS = 16
-#: The metric in which a trainer reports how long it has loaded its window.
-LOAD_METRIC = "load_seconds"
+#: The metrics in which a trainer reports how long it has loaded its window, and how long its steps have taken.
+LOAD_METRIC, STEP_METRIC = "load_seconds", "step_seconds"
 #: The longest start-up of a stage of training, without loading and uploading. A longer fixed part is work.
 MAX_TRAINING_START_MS = 120_000
 #: Maximum number of speed groups per config. Each external worker counts as a group.
@@ -119,6 +125,8 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
     job = state.jobs[training.job]
     if unit == STEPS and txn.cluster.supports(TRAINING_OVERHEAD):
         sample = _separate_load_time(sample, job)
+    if unit == STEPS and txn.cluster.supports(STEADY_START_UPS):
+        sample = _add_step_time(sample, job)
     row = replace(speed_groups.forget_departed_nodes(state, row), training_upload_ms=upload_ms or UNSET)
     # A stopped job has done an unknown part of its work.
     if _is_measurable(job) and job.actual is not Actual.STOPPED:
@@ -139,9 +147,20 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
 
 def _separate_load_time(sample: JobSample, job: Job) -> JobSample:
     """The window grows together with the steps, so jobs of different sizes cannot reveal the time for loading it."""
-    seconds, _, _ = job.metrics.get(LOAD_METRIC, "").partition(".")
-    load_ms = 1_000 * int(seconds[:18]) if seconds.isdecimal() else 0
+    load_ms = _read_reported_ms(job, LOAD_METRIC)
     return replace(sample, run_ms=sample.run_ms - load_ms, load_ms=load_ms) if 0 < load_ms < sample.run_ms else sample
+
+
+def _add_step_time(sample: JobSample, job: Job) -> JobSample:
+    """Training has no probes, so an extrapolation compares jobs that ran hours apart, under different loads."""
+    step_ms = _read_reported_ms(job, STEP_METRIC)
+    return replace(sample, step_ms=step_ms) if 0 < step_ms <= sample.run_ms else sample
+
+
+def _read_reported_ms(job: Job, metric: str) -> int:
+    """Return the duration that a metric gives in seconds, or 0 if it gives none."""
+    seconds, _, _ = job.metrics.get(metric, "").partition(".")
+    return 1_000 * int(seconds[:18]) if seconds.isdecimal() else 0
 
 
 def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSample, unit: str) -> PipelineTimings:
@@ -155,7 +174,7 @@ def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSa
         row = replace(row, training_node=node)
         if timing is not None and measure_deviation_percent(timing, sample) > MAX_DEVIATION_PERCENT:
             timing = None  # Training stays on its new node, so the speed of the previous node no longer matters.
-    return replace(row, training=add_sample(timing, sample, unit, txn.now_ms))
+    return replace(row, training=add_sample(timing, sample, unit, txn.now_ms, txn.cluster.feature_level))
 
 
 def estimate_training_start_ms(row: PipelineTimings, stage_count: int) -> int:
@@ -202,7 +221,7 @@ def _is_fleet_mixed(row: PipelineTimings) -> bool:
 
 
 def _update_timing(txn: Txn, timing: Timing | None, job: Job, sample: JobSample, unit: str) -> Timing | None:
-    return add_sample(timing, sample, unit, txn.now_ms) if _is_measurable(job) else timing
+    return add_sample(timing, sample, unit, txn.now_ms, txn.cluster.feature_level) if _is_measurable(job) else timing
 
 
 def _is_measurable(job: Job) -> bool:

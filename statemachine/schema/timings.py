@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     OUTPUT_UPLOADS,
     PROGRAM_LIMITS,
     SPEED_GROUPS,
+    STEADY_START_UPS,
     TRAINING_GPUS,
     TRAINING_OVERHEAD,
 )
@@ -29,6 +30,8 @@ class JobSample(Struct, frozen=True, gc=False):
     run_ms: int
     #: The time in which a trainer with a step schedule loaded its window. It is not part of `run_ms`.
     load_ms: Annotated[int | UnsetType, SinceLevel(TRAINING_OVERHEAD)] = UNSET
+    #: The part of `run_ms` in which such a trainer took its steps, if it has reported that time.
+    step_ms: Annotated[int | UnsetType, SinceLevel(STEADY_START_UPS)] = UNSET
 
 
 class WeightedJobs(Struct, frozen=True, gc=False):
@@ -49,7 +52,7 @@ class Timing(Struct, frozen=True, gc=False):
     #: The latest jobs, oldest first.
     recent: tuple[JobSample, ...]
     weighted: WeightedJobs
-    #: The fixed part of `run_ms`. None until jobs of sufficiently different sizes have completed.
+    #: The fixed part of `run_ms`. None until a job reports `step_ms`, or jobs of sufficiently different sizes complete.
     fixed_ms: int | None
     at_ms: int
 

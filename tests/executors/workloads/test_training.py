@@ -19,7 +19,7 @@ from executors.workloads.nn import net
 from executors.workloads.nn.dataset import JUDGED, Window, validates
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.nn.optimizer import Optimizer, levelled
-from statemachine.jobs.timings import LOAD_METRIC
+from statemachine.jobs.timings import LOAD_METRIC, STEP_METRIC
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 
@@ -329,7 +329,7 @@ def test_a_failed_optional_step_does_not_cost_the_model(
 
 
 @pytest.mark.parametrize(("threshold_s", "is_reported"), [(0, True), (math.inf, False)])
-def test_only_a_long_load_time_is_reported(
+def test_the_time_of_the_steps_and_a_long_load_time_are_reported(
     tmp_path: Path, shard: Path, monkeypatch: pytest.MonkeyPatch, threshold_s: float, is_reported: bool
 ) -> None:
     monkeypatch.setattr(training, "MIN_REPORTED_LOAD_S", threshold_s)
@@ -337,3 +337,4 @@ def test_only_a_long_load_time_is_reported(
     assert training.main(arguments, StopSignal()) == EXIT_OK
     metrics = programs.result(tmp_path)["metrics"]
     assert metrics.get(LOAD_METRIC, "").isdecimal() == is_reported
+    assert metrics[STEP_METRIC].isdecimal()

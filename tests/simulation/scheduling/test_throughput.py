@@ -161,8 +161,7 @@ def test_sizes_do_not_oscillate_on_mixed_machines_and_follow_a_shrinking_fleet()
 
 
 def test_twelve_configs_share_the_machines_and_keep_training() -> None:
-    # Durations are rounded to steps. A step longer than the start-up would hide the start-up, on which sizes depend.
-    simulation = ThroughputSimulation(PROJECT_COSTS, step_s=2)
+    simulation = ThroughputSimulation(PROJECT_COSTS, step_s=4)
     simulation.add_nodes(3, slots=8)
     for number in range(12):
         simulation.set_config(f"game{number}", build_project_config(PROJECT_COSTS, slots=2))

@@ -387,7 +387,7 @@ def test_an_earlier_level_stores_nothing_and_limits_only_generations() -> None:
 def build_timed_cluster(unit: str) -> SizedCluster:
     """Return a cluster whose trainer has needed one second per step or game."""
     cluster = SizedCluster()
-    timing = add_sample(None, JobSample(100, 0, 100_000), unit, now_ms=0)
+    timing = add_sample(None, JobSample(100, 0, 100_000), unit, now_ms=0, level=SUPPORTED_FEATURE_LEVEL)
     cluster.state.timings[CONFIG] = PipelineTimings(CONFIG, training=timing)
     return cluster
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TRAINING_GPUS, TRAINING_OVERHEAD
+from statemachine.feature_levels import (
+    SPEED_GROUPS,
+    STEADY_START_UPS,
+    SUPPORTED_FEATURE_LEVEL,
+    TRAINING_GPUS,
+    TRAINING_OVERHEAD,
+)
 from statemachine.jobs.hung_jobs import MIN_GAP_SAMPLES, explain_if_hung
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress, Needs
@@ -38,6 +44,29 @@ def test_the_reported_loading_time_is_start_up(metric: str, load_ms: int) -> Non
     pipeline.train("a", 200_000, load_seconds=metric)
     account = pipeline.timings.training_time
     assert (account.machine_ms, account.start_ms) == pytest.approx((200_000, START_MS + load_ms), abs=500)
+
+
+@pytest.mark.parametrize(
+    ("level", "metric", "fixed_ms"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, "50", 7_000),
+        (SUPPORTED_FEATURE_LEVEL, "58", None),
+        (SUPPORTED_FEATURE_LEVEL, "0", None),
+        (SUPPORTED_FEATURE_LEVEL, "nan", None),
+        (STEADY_START_UPS - 1, "50", None),
+    ],
+)
+def test_the_reported_time_of_the_steps_gives_the_start_up(level: int, metric: str, fixed_ms: int | None) -> None:
+    pipeline = TimedPipeline(NODES, level, steps_per_thousand_games=10)
+    pipeline.train("a", 67_000, load_seconds="10", step_seconds=metric)
+    assert pipeline.timings.training.fixed_ms == (fixed_ms and pytest.approx(fixed_ms, abs=500))
+
+
+def test_a_reported_start_up_ignores_slower_steps_and_a_single_slow_start() -> None:
+    pipeline = TimedPipeline(NODES, steps_per_thousand_games=10)
+    for start_s, step_s in [(7, 50), (7, 120), (40, 30), (7, 20)]:
+        pipeline.train("a", 1_000 * (start_s + step_s), step_seconds=str(step_s))
+        assert pipeline.timings.training.fixed_ms == pytest.approx(7_000, abs=500)
 
 
 def test_a_stopped_first_job_is_charged_without_start_up() -> None:
