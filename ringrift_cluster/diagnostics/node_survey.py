@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from ringrift_cluster.scheduler.critical_path import is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements
-from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
+from ringrift_cluster.scheduler.placement import plan_scheduling_pass
+from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs import start_failures

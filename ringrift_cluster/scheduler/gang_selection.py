@@ -17,10 +17,10 @@ from ringrift_cluster.scheduler.node_selection import (
     Allocation,
     D,
     NodeOffer,
-    NodeOfferCache,
     NodeRank,
     compute_node_sort_key,
 )
+from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork

@@ -26,11 +26,11 @@ from ringrift_cluster.scheduler.gpu_affinity import (
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.node_selection import (
-    NodeOfferCache,
     NodeRequirements,
     build_node_offer_calculator,
     is_overloaded,
 )
+from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
 from ringrift_cluster.scheduler.surplus import Surplus, find_surplus, is_packed_item
 from statemachine.cluster.reliability import is_node_reliable

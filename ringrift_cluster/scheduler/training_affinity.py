@@ -9,7 +9,8 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
-from ringrift_cluster.scheduler.node_selection import Allocation, NodeOfferCache
+from ringrift_cluster.scheduler.node_selection import Allocation
+from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
 from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
 from statemachine.accounting.speed_groups import find_own_group

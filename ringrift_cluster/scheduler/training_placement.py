@@ -25,7 +25,8 @@ from ringrift_cluster.scheduler import gang_selection, training_affinity
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
-from ringrift_cluster.scheduler.node_selection import Allocation, NodeOfferCache, build_placeholder_job
+from ringrift_cluster.scheduler.node_selection import Allocation, build_placeholder_job
+from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import GANGS

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
-from ringrift_cluster.scheduler.node_selection import NodeOfferCache, NodeRequirements, build_placeholder_job
+from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_placeholder_job
+from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from statemachine import generated_ids
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.schema.jobs import Job

@@ -6,9 +6,10 @@ import pytest
 
 from ringrift_cluster.controllers.health.suspect_probes import select_suspects_to_probe
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.scheduler import node_selection, placement
+from ringrift_cluster.scheduler import node_selection, offer_cache, placement
 from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
 from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.queue_scan import split_scan_budget_among_queues
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.work import AddWork, PlaceWork
@@ -307,7 +308,7 @@ def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
 def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
+    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
     for n in range(35):
         fleet.join(f"n{n}", PeerFacts(cpu_slots=1))
         add(fleet, f"w{n}")
@@ -331,7 +332,7 @@ def join_with_gpus(fleet: Fleet, name: str, gpu_count: int) -> None:
 def test_no_gpu_is_shared_while_the_idle_gpus_of_a_large_fleet_await_evaluation(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, demand_count: int, gpus_per_node: int
 ) -> None:
-    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
+    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
     monkeypatch.setattr(placement, "MAX_PLACEMENTS", 5)
     gpu_count = 40 * gpus_per_node
     for n in range(40):
@@ -357,7 +358,7 @@ def test_the_only_idle_gpu_of_a_large_fleet_is_found_in_the_first_pass(
     fleet.send_heartbeats()
     fleet.apply(*place_work(fleet.state))
     assert len(fleet.list_live_jobs()) == 40
-    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
+    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
     join_with_gpus(fleet, "idle", 1)
     add(fleet, "last", work_type="match", needs=needs)
     assert placements(fleet) == [("last", "idle")]
@@ -366,7 +367,7 @@ def test_the_only_idle_gpu_of_a_large_fleet_is_found_in_the_first_pass(
 def test_idle_gpus_that_an_item_cannot_use_only_delay_gpu_sharing(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
+    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
     join_with_gpus(fleet, "large", 1)
     for n in range(25):
         fleet.join(f"small{n}", PeerFacts(cpu_slots=4, gpus=(Gpu(f"GPU-small{n}", "NVIDIA T400", 2 * GIB),)))
@@ -389,7 +390,7 @@ def test_idle_gpus_that_an_item_cannot_use_only_delay_gpu_sharing(
     ],
 )
 def test_the_scan_budget_of_a_pass_is_shared_by_all_classes(sizes: list[int], budget: int, given: list[int]) -> None:
-    assert placement.split_scan_budget_among_queues(sizes, budget) == given
+    assert split_scan_budget_among_queues(sizes, budget) == given
 
 
 def test_classes_that_cannot_run_now_do_not_keep_a_pass_from_looking_at_the_others(
@@ -405,7 +406,7 @@ def test_classes_that_cannot_run_now_do_not_keep_a_pass_from_looking_at_the_othe
 
 
 def test_idle_gpus_do_not_draw_cpu_items_away_from_cpu_nodes(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
+    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
     fleet.join("a-cpu", PeerFacts(cpu_slots=64))
     for n in range(25):
         join_with_gpus(fleet, f"gpu{n}", 1)

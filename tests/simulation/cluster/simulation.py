@@ -72,7 +72,7 @@ THRESHOLDS = {
     "ringrift_cluster.controllers.training.imported_games.MAX_FILES": 8,
     "ringrift_cluster.controllers.garbage_collection.MAX_EXPIRED": 15,
     "ringrift_cluster.scheduler.placement.MAX_PLACEMENTS": 6,
-    "ringrift_cluster.scheduler.node_selection.MAX_TIED_NODES": 2,
+    "ringrift_cluster.scheduler.offer_cache.MAX_TIED_NODES": 2,
 }
 #: The time without faults in which every config must produce a model, whatever the alerts say.
 RECOVERY_HOURS = 3

@@ -133,7 +133,7 @@ REVERTS = {
     "self-play-takes-the-trainers-room": Revert(
         Rule.PACING,
         pacing.train_on_only_large_machine,
-        {"ringrift_cluster.scheduler.placement.list_room_for_next_training": lambda *_, **__: []},
+        {"ringrift_cluster.scheduler.scheduling_pass.list_room_for_next_training": lambda *_, **__: []},
     ),
     "fixed-steps-count-as-start-up": Revert(
         Rule.SIZES,
