@@ -23,6 +23,9 @@ from statemachine.schema.work import Work
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_unavailable_input_obstacle
 
+#: The number of items at the head of a queue of matches among which the most urgent goes first.
+MAX_COMPARED_MATCHES = 16
+
 
 class QueueScan:
     """A scan of a bounded number of pending work items in one (work type, config) queue."""
@@ -31,6 +34,7 @@ class QueueScan:
         self._pass = plan
         self._queue = group.queue
         self._limit = limit
+        self._has_only_waiting_matches = work_type == "evaluation" and not group.live
         state = plan.state
         #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
         self._demands: dict[tuple[str, Needs | None], NodeRequirements] = {}
@@ -43,6 +47,8 @@ class QueueScan:
     def iter_items_in_placement_order(self) -> Iterator[Work]:
         """Return the runnable items in the order in which they should be placed."""
         items = self._iter_runnable_items(islice(self._queue, self._limit))
+        if self._has_only_waiting_matches:
+            items = self._move_urgent_items_to_head(items)
         ages_large_items = self._pass.is_large_aging_period and len(self._demands) > 1
         if not self._pass.is_aging_pass and not ages_large_items:
             return items
@@ -63,6 +69,12 @@ class QueueScan:
         boosted_item = replace(aged_item, spec=replace(aged_item.spec, priority=head.spec.priority))
         other_items = (item for item in items if item is not aged_item)
         return chain((boosted_item, head), other_items)
+
+    def _move_urgent_items_to_head(self, items: Iterator[Work]) -> Iterator[Work]:
+        """Only the head competes with self-play, so a match that can wait would otherwise hide an urgent match."""
+        first_items = list(islice(items, MAX_COMPARED_MATCHES))
+        first_items.sort(key=lambda item: self._pass.balance.get_urgency_ignoring_shares(item).critical_rank)
+        return chain(first_items, items)
 
     def _find_starving_item_larger_than(self, head: Work) -> Work | None:
         for item in self._iter_starving_items():

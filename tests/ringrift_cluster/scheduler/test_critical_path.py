@@ -110,6 +110,20 @@ def test_the_baseline_check_of_a_champion_does_not_hide_a_candidate_behind_self_
         fleet.finish_job(job)
 
 
+def test_a_match_that_can_wait_does_not_hide_an_urgent_match_behind_self_play() -> None:
+    fleet = one_config()
+    give_all_stages_one_priority(fleet)
+    candidate = until_trained(fleet)
+    fleet.apply(AddWork("match", "evaluation", KEY, 50, "evaluation"))
+    fleet.apply(AddWork("games", "selfplay", KEY, 50, "selfplay", params={"games": "9"}))
+    while fleet.state.models[candidate].status is ModelStatus.CANDIDATE:
+        settle(fleet)
+        (job,) = fleet.list_live_jobs()
+        assert job.work_type == "evaluation"
+        assert job.work != "match"
+        fleet.finish_job(job)
+
+
 def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> None:
     fleet = one_config()
     give_all_stages_one_priority(fleet)
