@@ -78,8 +78,8 @@ def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int,
     recent = (*timing.recent, sample)[-MAX_SAMPLES:]
     smallest = _choose_smallest_job(timing.smallest, sample)
     weighted = _add_weighted_job(timing.weighted, sample, now_ms - timing.at_ms)
-    large_job = JobSample(weighted.size // weighted.count, 0, weighted.run_ms // weighted.count)
-    if large_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
+    large_job = average_job = JobSample(weighted.size // weighted.count, 0, weighted.run_ms // weighted.count)
+    if average_job.size < MIN_AVERAGE_SIZE_RATIO * smallest.size:
         large_job = max(reversed(recent), key=attrgetter("size"))
     fixed_ms = timing.fixed_ms
     if sample.step_ms is not UNSET:
@@ -88,6 +88,8 @@ def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int,
         if fixed_ms is None or smallest is sample or level < STEADY_START_UPS:
             fixed_ms = _extrapolate_fixed_ms(smallest, large_job)
         else:
+            # The estimate keeps its highest value, so it must not follow the noise of single jobs.
+            large_job = average_job if average_job.size >= MIN_SIZE_RATIO * smallest.size else large_job
             fixed_ms = _revise_fixed_ms(fixed_ms, sample, smallest, large_job)
     return Timing(unit, smallest, recent, weighted, fixed_ms, now_ms)
 

@@ -161,7 +161,8 @@ def draw_trainer(rng: random.Random, config: GameConfig, workload: Workload) -> 
     steps = 1_000 if workload is Workload.SCHEDULED else 0
     training = replace(config.training, steps_per_thousand_games=steps, window_growth_percent=rng.choice((0, 40)))
     memory_games = 2 * max(training.window_games, training.games_between)
-    return replace(config, training=training), Trainer(workload, memory_games)
+    reports_step_time = workload is Workload.SCHEDULED and rng.random() < 0.5
+    return replace(config, training=training), Trainer(workload, memory_games, reports_step_time)
 
 
 def make_stages_independent(rng: random.Random, config: GameConfig) -> GameConfig:

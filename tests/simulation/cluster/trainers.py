@@ -26,6 +26,8 @@ class Trainer:
     workload: Workload = Workload.FIXED
     #: The largest window that fits into memory.
     memory_games: float = math.inf
+    #: Whether a trainer with a schedule reports the time of its steps.
+    reports_step_time: bool = False
 
     def compute_minutes(self, window_games: int, steps: int) -> float:
         """Return the duration on a machine of the usual speed. One step takes as long as one game of an epoch."""
@@ -35,6 +37,10 @@ class Trainer:
         if self.workload is Workload.SCHEDULED:
             size = (1 - LOADING_SHARE) * steps + LOADING_SHARE * window_games
         return START_MINUTES + (USUAL_MINUTES - START_MINUTES) * size / USUAL_GAMES
+
+    def compute_step_share(self, window_games: int, steps: int) -> float:
+        """Return the part of a job's duration that depends on its steps."""
+        return 1 - self.compute_minutes(window_games, 0) / self.compute_minutes(window_games, steps)
 
     def runs_out_of_memory(self, window_games: int) -> bool:
         return self.workload is not Workload.SCHEDULED and window_games > self.memory_games

@@ -160,6 +160,18 @@ def test_sizes_do_not_oscillate_on_mixed_machines_and_follow_a_shrinking_fleet()
     simulation.run_until(lambda: simulation.state.totals[KEY].generations > generations, max_s=1_800)
 
 
+@pytest.mark.parametrize("reports_step_time", [True, False])
+def test_generations_shrink_no_more_than_the_speed_of_a_busy_machine(reports_step_time: bool) -> None:
+    costs = replace_costs(LEARNER_COSTS, selfplay_game_s=0.2, reports_step_time=reports_step_time)
+    simulation = start(costs, build_learner_config(), slots=2)
+    simulation.run(1_800)
+    idle_games = simulation.state.configs()[KEY].training.games_between
+    assert idle_games > 4 * simulation.state.stored_configs[KEY].training.games_between
+    simulation.set_speed(0.5)
+    _, generations, _, _ = record_sizes(simulation, 1_800)[KEY]
+    assert min(generations) > idle_games / 2
+
+
 def test_twelve_configs_share_the_machines_and_keep_training() -> None:
     simulation = ThroughputSimulation(PROJECT_COSTS, step_s=4)
     simulation.add_nodes(3, slots=8)
