@@ -19,7 +19,7 @@ from statemachine.settings.search_depth import SIMULATIONS, is_depth_automatic, 
 from statemachine.state import State
 
 #: The lowest depth by the positions that self-play has produced. Imported games have no such positions.
-SIMULATIONS_BY_POSITIONS = {200_000: 16, 600_000: 32, 2_000_000: 64}
+SIMULATIONS_BY_POSITIONS = {200_000: 16, 600_000: 32}
 #: The depths to which a surplus is rounded up.
 DEPTHS: list[int] = sorted(factor * 2**exponent for factor in (2, 3) for exponent in range(12))
 #: A new depth exceeds the balanced depth by at least the first factor. The depth falls beyond the second factor.
