@@ -74,7 +74,11 @@ class QueueScan:
         """Only the head competes with self-play, so a match that can wait would otherwise hide an urgent match."""
         first_items = list(islice(items, MAX_COMPARED_MATCHES))
         first_items.sort(key=lambda item: self._pass.balance.get_urgency_ignoring_shares(item).critical_rank)
-        return chain(first_items, items)
+        # Meanwhile, the pass may find that no node is free. Each further item would then get its own reservation.
+        return chain((item for item in first_items if not self._has_unmet_demand(item)), items)
+
+    def _has_unmet_demand(self, item: Work) -> bool:
+        return self._demands.get((item.spec.template, item.spec.needs)) in self._pass.unmet
 
     def _find_starving_item_larger_than(self, head: Work) -> Work | None:
         for item in self._iter_starving_items():
@@ -111,11 +115,7 @@ class QueueScan:
             if self._knows_all_demands and plan.unmet.issuperset(self._demands.values()):
                 return
             item = state.work[name]
-            spec = item.spec
-            if name in plan.served_first or not spec.template:
-                continue
-            demand = self._demands.get((spec.template, spec.needs))
-            if demand in plan.unmet:
+            if name in plan.served_first or not item.spec.template or self._has_unmet_demand(item):
                 continue
             if plan.is_runnable(item) and not find_unavailable_input_obstacle(item, plan.lacks_reliable_copy):
                 yield item

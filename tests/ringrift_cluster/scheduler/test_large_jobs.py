@@ -11,6 +11,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
+from ringrift_cluster.scheduler.scheduling_pass import MAX_RESERVATIONS
 from statemachine.settings import Timing
 from statemachine.types import Needs
 from tests.support.state_machine import StateMachineCluster, add_work, change_setting, complete_job, given, join_node
@@ -111,6 +112,15 @@ def test_an_item_that_cannot_run_reserves_nothing(impossible):
     cluster = busy(SLOT)
     cluster.apply_steps(add_work("large", "task", priority=200, **impossible), complete_job("s0"))
     assert len(place_work(cluster.state)) == 1
+
+
+@pytest.mark.parametrize("work_type", ["task", "evaluation"])
+def test_many_items_that_cannot_run_do_not_use_up_the_reservations(work_type):
+    cluster = busy(SLOT)
+    needs = Needs(cpu_slots=2, labels=("absent",))
+    cluster.apply_steps(*(add_work(f"m{n}", work_type, needs=needs, priority=300) for n in range(MAX_RESERVATIONS)))
+    cluster.apply_steps(add_work("large", "report", needs=Needs(cpu_slots=2), priority=200), complete_job("s0"))
+    assert place_work(cluster.state) == []
 
 
 def test_a_reservation_leaves_other_resources_free_and_is_explained():
