@@ -8,7 +8,7 @@ from collections.abc import Collection
 from executors.jobs.templates import used_parameter_names
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission.config_parameters import is_job_parameter
-from ringrift_cluster.api.admission.trainer_resources import list_trainer_warnings
+from ringrift_cluster.api.admission.trainer_resources import list_kept_memory_warnings, list_trainer_warnings
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
 from ringrift_cluster.controllers.work_defaults import list_unused_names
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements, describe_unused_gpu_memory
@@ -24,7 +24,10 @@ from statemachine.state import State
 
 def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
     """Return the warnings for writing the setting of a new or an existing config."""
-    return _list_first_model_warnings(state, key, new_config) + list_trainer_warnings(state, new_config)
+    warnings = _list_first_model_warnings(state, key, new_config) + list_trainer_warnings(state, new_config)
+    if old_config := state.stored_configs.get(key):
+        warnings += list_kept_memory_warnings(state, old_config, new_config)
+    return warnings
 
 
 def _list_first_model_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:

@@ -92,6 +92,20 @@ def _scale_batch(training: Training, old_size: int, new_size: int) -> dict[str, 
     return values
 
 
+def list_kept_memory_warnings(state: State, old: GameConfig, new: GameConfig) -> list[str]:
+    """Warn if fewer GPUs keep a large reservation, which may have been fitted to a node that has since left."""
+    old_needs, new_needs = (state.resource_needs(config.training.stage) for config in (old, new))
+    default_bytes = _compute_default_ram_bytes(new_needs)
+    is_kept = new_needs.gpus < old_needs.gpus and new_needs.ram_bytes == old_needs.ram_bytes > default_bytes
+    if not is_kept or not _has_builtin_trainer(state, new):
+        return []
+    warning = (
+        f"training still reserves {new_needs.ram_bytes / GIB:.1f} GiB of RAM, so smaller nodes cannot train; for the "
+        f"default, set training.ram_bytes={default_bytes // GIB}GiB"
+    )
+    return [warning]
+
+
 def list_trainer_warnings(state: State, config: GameConfig) -> list[str]:
     """Warn if each of several GPUs gets at most half of the default memory or batch."""
     needs = state.resource_needs(config.training.stage)

@@ -115,6 +115,13 @@ def test_the_reservation_fits_the_node_that_has_the_gpus(
     assert read_sizes(fleet.state.stored_configs[KEY]) == ONE_GPU
 
 
+def test_fewer_gpus_that_keep_a_large_reservation_get_a_warning(fleet: ThroughputSimulation) -> None:
+    set_values(fleet, "training.gpus=4 training.ram_bytes=46GiB")
+    assert len(set_values(fleet, "training.gpus=1")) == 1
+    assert read_sizes(fleet.state.stored_configs[KEY])[0] == 46
+    assert set_values(fleet, "training.ram_bytes=40GiB") == []
+
+
 def test_a_starved_config_is_warned_until_it_has_the_recommended_values(fleet: ThroughputSimulation) -> None:
     fleet.add_nodes(1, gpu=H100, gpu_count=4)
     set_values(fleet, "training.gpus=4 training.ram_bytes=14GiB batch_size=512")
