@@ -172,7 +172,7 @@ def test_timings_in_games_are_converted_and_lockstep_returns_to_games() -> None:
 @pytest.mark.parametrize("initial_depth", [8, 256])
 def test_a_job_of_a_fixed_size_fits_into_half_of_its_timeout(initial_depth: int) -> None:
     config = build_searching_config("games_per_job")
-    stage = replace(config.selfplay.stage, timeout_ms=80_000)
+    stage = replace(config.selfplay.stage, timeout_ms=40_000)
     cluster = SearchingCluster(replace(config, selfplay=replace(config.selfplay, job_ms=0, stage=stage)))
     cluster.search(8, counts={"games": 80, "positions": max(SIMULATIONS_BY_POSITIONS)})
     cluster.set_depth(initial_depth)
@@ -180,7 +180,7 @@ def test_a_job_of_a_fixed_size_fits_into_half_of_its_timeout(initial_depth: int)
         cluster.apply_steps(*resize_configs(cluster.state))
         depth = find_current_depth(cluster.state, CONFIG)
         cluster.search(depth)
-    assert 20_000 < START_MS + 80 * depth * SIMULATION_MS <= 40_000
+    assert 10_000 < START_MS + 80 * depth * SIMULATION_MS <= 20_000
 
 
 def test_a_deeper_job_of_a_fixed_size_may_be_silent_for_longer() -> None:
