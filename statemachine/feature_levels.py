@@ -346,7 +346,7 @@ DISCONNECTED_VOTERS = 7
 SPEED_GROUPS = 7
 #: The fixed time of a trainer without a step schedule is work. The loading time of a trainer with one is start-up.
 TRAINING_OVERHEAD = 7
-#: A trainer can report the time of its steps. For other programs, only a small job lowers the estimated start-up.
+#: A trainer can report the time of its steps. Slower large jobs lower the start-up of other programs only slowly.
 STEADY_START_UPS = 7
 #: Training is timed anew when its number of GPUs, or the batch size on them, changes.
 TRAINING_GPUS = 7

@@ -369,7 +369,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         **_run_optional_step("the validation losses", no_metrics, validate, network, window),
         **_run_optional_step("the diagnostics", no_metrics, condition, network, window),
         "positions": str(len(window)),
-        "step_seconds": str(round(step_s)),
+        "total_step_seconds": str(round(step_s)),
         "device": selected_device.name,
         **file_metrics,
     }

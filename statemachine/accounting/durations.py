@@ -31,6 +31,8 @@ MIN_AVERAGE_SIZE_RATIO = 8
 MAX_MACHINE_RATIO = 3
 #: A new measurement moves an estimate one part in this many of the way, because machines and their load differ.
 SMOOTHING_DIVISOR = 4
+#: The same for a large job that suggests a shorter start-up.
+DECAY_DIVISOR = 64
 #: At least this fraction of a run counts as work, even if the job seems to be all start-up.
 MIN_WORK_DIVISOR = 8
 MAX_GROWTH_FACTOR = 4
@@ -88,7 +90,7 @@ def add_sample(timing: Timing | None, sample: JobSample, unit: str, now_ms: int,
         if fixed_ms is None or smallest is sample or level < STEADY_START_UPS:
             fixed_ms = _extrapolate_fixed_ms(smallest, large_job)
         else:
-            # The estimate keeps its highest value, so it must not follow the noise of single jobs.
+            # The estimate rises faster than it falls, so the noise of single jobs would inflate it.
             large_job = average_job if average_job.size >= MIN_SIZE_RATIO * smallest.size else large_job
             fixed_ms = _revise_fixed_ms(fixed_ms, sample, smallest, large_job)
     return Timing(unit, smallest, recent, weighted, fixed_ms, now_ms)
@@ -105,18 +107,19 @@ def _extrapolate_fixed_ms(small_job: JobSample, large_job: JobSample) -> int:
 
 
 def _revise_fixed_ms(fixed_ms: int, sample: JobSample, smallest: JobSample, large_job: JobSample) -> int:
-    """Only a new small job can lower the estimate.
+    """Only a new small job lowers the estimate quickly.
 
     An earlier small job may have run on a less busy machine. Beside that job, the slower large jobs would seem to
     leave no time for a start-up.
     """
     if sample.size == smallest.size:
         return _move_towards(fixed_ms, _extrapolate_fixed_ms(sample, large_job))
-    return max(fixed_ms, _move_towards(fixed_ms, _extrapolate_fixed_ms(smallest, large_job)))
+    extrapolated_ms = _extrapolate_fixed_ms(smallest, large_job)
+    return _move_towards(fixed_ms, extrapolated_ms, DECAY_DIVISOR if extrapolated_ms < fixed_ms else SMOOTHING_DIVISOR)
 
 
-def _move_towards(estimate_ms: int, measured_ms: int) -> int:
-    return estimate_ms + (measured_ms - estimate_ms) // SMOOTHING_DIVISOR
+def _move_towards(estimate_ms: int, measured_ms: int, divisor: int = SMOOTHING_DIVISOR) -> int:
+    return estimate_ms + (measured_ms - estimate_ms) // divisor
 
 
 def _is_outdated(smallest: JobSample, sample: JobSample) -> bool:

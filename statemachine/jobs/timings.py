@@ -43,7 +43,7 @@ GAMES, STEPS = "games", "steps"
 #: Each training job reduces the accounts by one part in this many, so they cover about this many generations.
 ACCOUNTED_GENERATIONS = 16
 #: The metrics in which a trainer reports how long it has loaded its window, and how long its steps have taken.
-LOAD_METRIC, STEP_METRIC = "load_seconds", "step_seconds"
+LOAD_METRIC, STEP_METRIC = "load_seconds", "total_step_seconds"
 #: The longest start-up of a stage of training, without loading and uploading. A longer fixed part is work.
 MAX_TRAINING_START_MS = 120_000
 #: Maximum number of speed groups per config. Each external worker counts as a group.
@@ -125,7 +125,8 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
     job = state.jobs[training.job]
     if unit == STEPS and txn.cluster.supports(TRAINING_OVERHEAD):
         sample = _separate_load_time(sample, job)
-    if unit == STEPS and txn.cluster.supports(STEADY_START_UPS):
+    # The time of other stages can grow with the window, so it is not known to be start-up.
+    if unit == STEPS and len(items) == 1 and txn.cluster.supports(STEADY_START_UPS):
         sample = _add_step_time(sample, job)
     row = replace(speed_groups.forget_departed_nodes(state, row), training_upload_ms=upload_ms or UNSET)
     # A stopped job has done an unknown part of its work.

@@ -169,7 +169,7 @@ class Programs:
         if trainer.reports_step_time and not is_from_user(work):
             step_share = trainer.compute_step_share(window_games, int(work.spec.params.get("steps", 0)))
             duration_ms = self._world.machines[job.peer].processes[job.job].total_ms
-            metrics["step_seconds"] = str(round(step_share * duration_ms / 1_000))
+            metrics["total_step_seconds"] = str(round(step_share * duration_ms / 1_000))
         if work.spec.template != "train":
             self.weights[model.digest] = self._draw_trained_weights(work, state="")
             return CompleteJob(job.job, job.fence, metrics=metrics, outputs=(model,))

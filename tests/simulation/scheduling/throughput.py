@@ -212,7 +212,7 @@ class ThroughputSimulation(HealthyFleet):
         if load_s >= MIN_REPORTED_LOAD_S:
             metrics["load_seconds"] = str(round(load_s))
         if self.costs.reports_step_time and (step_time_s := self._compute_step_time_s(job)):
-            metrics["step_seconds"] = str(round(step_time_s * self._slowdowns.get(job.job, 1)))
+            metrics["total_step_seconds"] = str(round(step_time_s * self._slowdowns.get(job.job, 1)))
         if omitted_games > 0:
             metrics["omitted_positions"] = str(omitted_games * positions_per_game)
         return replace(super()._model(job), metrics=metrics)

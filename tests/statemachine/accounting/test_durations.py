@@ -35,10 +35,17 @@ def test_noisy_jobs_reveal_the_start_up(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("level", "fixed_ms"), [(LEVEL, 4_000), (STEADY_START_UPS - 1, 0)])
-def test_large_jobs_on_a_busy_machine_do_not_lower_the_start_up(level: int, fixed_ms: int) -> None:
+def test_large_jobs_on_a_busy_machine_hardly_lower_the_start_up(level: int, fixed_ms: int) -> None:
     idle_timing = measure((100, 14_000), (900, 94_000), level=level)
     assert idle_timing.fixed_ms == 4_000
-    assert measure(*[(900, 188_000)] * 50, timing=idle_timing, level=level).fixed_ms == fixed_ms
+    busy_timing = measure(*[(900, 188_000)] * MAX_SAMPLES, timing=idle_timing, level=level)
+    assert busy_timing.fixed_ms == pytest.approx(fixed_ms, rel=0.2)
+
+
+def test_a_start_up_that_a_fast_period_has_inflated_returns() -> None:
+    fast_timing = measure((100, 14_000), (900, 94_000), *[(900, 47_000)] * 30)
+    assert fast_timing.fixed_ms > 8_000
+    assert measure(*[(900, 94_000)] * 300, timing=fast_timing).fixed_ms == pytest.approx(4_000, rel=0.1)
 
 
 def test_a_start_up_that_a_busy_machine_has_hidden_appears_later() -> None:

@@ -58,14 +58,14 @@ def test_the_reported_loading_time_is_start_up(metric: str, load_ms: int) -> Non
 )
 def test_the_reported_time_of_the_steps_gives_the_start_up(level: int, metric: str, fixed_ms: int | None) -> None:
     pipeline = TimedPipeline(NODES, level, steps_per_thousand_games=10)
-    pipeline.train("a", 67_000, load_seconds="10", step_seconds=metric)
+    pipeline.train("a", 67_000, load_seconds="10", total_step_seconds=metric)
     assert pipeline.timings.training.fixed_ms == (fixed_ms and pytest.approx(fixed_ms, abs=500))
 
 
 def test_a_reported_start_up_ignores_slower_steps_and_a_single_slow_start() -> None:
     pipeline = TimedPipeline(NODES, steps_per_thousand_games=10)
     for start_s, step_s in [(7, 50), (7, 120), (40, 30), (7, 20)]:
-        pipeline.train("a", 1_000 * (start_s + step_s), step_seconds=str(step_s))
+        pipeline.train("a", 1_000 * (start_s + step_s), total_step_seconds=str(step_s))
         assert pipeline.timings.training.fixed_ms == pytest.approx(7_000, abs=500)
 
 
