@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from statemachine.commands import Command
 from statemachine.commands.checkpoints import SaveCheckpoint2
-from statemachine.commands.jobs import FailJob
+from statemachine.commands.jobs import FailJob, ReinstateJob
 from statemachine.jobs.checkpoint_fallback import FREE_RESUME_FAILURES
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.work.checkpoints import retained_checkpoints
@@ -44,10 +44,20 @@ class CheckpointOracle:
                 pass  # The item has continued without this job.
             case SaveCheckpoint2(job=name) if state.work[state.jobs[name].work].status is WorkStatus.CANCELLED:
                 self._world.findings.report(Rule.CHECKPOINTS, f"the save of the cancelled job {name} was not kept")
+            case ReinstateJob(job=name):
+                self._follow_reinstated_job(name)
             case FailJob(job=name):
                 work = state.work[state.jobs[name].work]
                 if work.status is WorkStatus.FAILED and self._has_failed_for_torn_checkpoints(work):
                     self._world.findings.report(Rule.CHECKPOINTS, f"torn checkpoints used every attempt of {work.work}")
+
+    def _follow_reinstated_job(self, name: str) -> None:
+        """The saves of a job that continues supersede those of its replacement."""
+        state = self._world.state
+        work = state.work[state.jobs[name].work]
+        saves = (self._checkpoints.saves[row.digest] for row in retained_checkpoints(state, work) if row.job == name)
+        if complete_save := next((save for save in saves if not save.is_torn), None):
+            self._complete_saves[work.work] = complete_save
 
     def _has_failed_for_torn_checkpoints(self, work: Work) -> bool:
         """Return whether an item's last attempts all failed to load the checkpoint that the cluster chose."""

@@ -10,7 +10,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, QueueGames
 from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
 from statemachine.commands.checkpoints import SaveCheckpoint2
-from statemachine.commands.jobs import CompleteJob, SaveCheckpoint
+from statemachine.commands.jobs import CompleteJob, ReinstateJob, SaveCheckpoint
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import OPEN_WORK
@@ -143,6 +143,11 @@ class FileOracle:
             case SaveCheckpoint(job=name, digest=digest) | SaveCheckpoint2(job=name, digest=digest):
                 if not state.jobs[name].replaced or digest in state.artifacts:
                     self._checkpoints[state.jobs[name].work] = digest
+            case ReinstateJob(job=name):
+                # The item continues with this job, whose saves supersede those of its replacement.
+                digests = (output.digest for output in state.jobs[name].outputs if output.kind == "checkpoint")
+                if own_saves := [digest for digest in digests if digest in state.artifacts]:
+                    self._checkpoints[state.jobs[name].work] = own_saves[0]
             case TakeOverBranch(branch=key):
                 parent = state.branches[key].spec.parent
                 self._promotions.setdefault(key, Promotion(parent, state.now_ms, self._windows[parent]))
