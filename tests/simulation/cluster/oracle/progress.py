@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.branches import TakeOverBranch
@@ -96,7 +97,8 @@ class ProgressOracle:
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
         for key in self._explained_at_ms:
-            if key in self._world.state.paused_configs or needs_operator(alerts, key):
+            is_stopped = key in self._world.state.paused_configs or has_trained_last_generation(self._world.state, key)
+            if is_stopped or needs_operator(alerts, key):
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
             self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
