@@ -64,11 +64,12 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
             # The models between the two champions are part of the decline.
             return_to_model(txn, key, champion)
         trends.follow_rollback(txn, key, trend, champion)
+    if is_chosen and not is_by_regression_check:
         _reject_dropped_candidates(txn, key, next(iter(lines), ()))
 
 
 def _reject_dropped_candidates(txn: Txn, key: str, previous_line: Line) -> None:
-    """Without a gate, a waiting candidate would become the champion, and so undo the rollback that has dropped it."""
+    """Without a gate, a waiting candidate would become the champion, and so undo the choice that has dropped it."""
     config = txn.state.config(key)
     if txn.cluster.supports(STRENGTH_TRENDS) and config is not None and config.gate.promote == "always":
         _reject_candidates_outside_line(txn, key, previous_line, get_stored_lines(txn.state, key)[0])

@@ -125,6 +125,19 @@ def test_a_waiting_candidate_does_not_undo_a_rollback(keeps_state: bool, promote
     assert cluster.state.models[digest_of("g3")].status == status
 
 
+@pytest.mark.parametrize(
+    ("level", "status"), [(SUPPORTED_FEATURE_LEVEL, "rejected"), (STRENGTH_TRENDS - 1, "candidate")]
+)
+def test_a_waiting_candidate_does_not_undo_the_promotion_of_an_earlier_model(level: int, status: str) -> None:
+    cluster = TrendCluster(keeps_state=False, level=level)
+    cluster.train("g1")
+    cluster.train_champion("g2")
+    cluster.train("g3")
+    cluster.change_gate(promote="always")
+    cluster.promote("g1")
+    assert cluster.state.models[digest_of("g3")].status == status
+
+
 @pytest.mark.parametrize("event", ["a short rollback", "a lost reference"])
 def test_a_decline_and_its_best_model_outlast_other_events(event: str) -> None:
     cluster = build_declining_cluster()
