@@ -19,6 +19,7 @@ from tests.simulation.cluster import users
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.scenario import PROJECT
 from tests.simulation.cluster.trainers import USUAL_MINUTES
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.world import World
@@ -45,6 +46,8 @@ class ProgressOracle:
         self._training_ms: Counter[str] = Counter()
         #: The time for which all these jobs have run. A fault can make a job repeat the work of an earlier attempt.
         self._attempts_ms: Counter[str] = Counter()
+        #: The selected code version of each config that has reached its generation limit.
+        self._versions_at_limit: dict[str, str] = {}
         world.cluster.observers.append(self._check_registration)
         world.cluster.observers.append(self._observe_cancellation)
         world.cluster.observers.append(self._observe_branch_promotion)
@@ -97,8 +100,8 @@ class ProgressOracle:
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
         for key in self._explained_at_ms:
-            is_stopped = key in self._world.state.paused_configs or has_trained_last_generation(self._world.state, key)
-            if is_stopped or needs_operator(alerts, key):
+            has_limit_event = self._observe_generation_limit(key)
+            if has_limit_event or key in self._world.state.paused_configs or needs_operator(alerts, key):
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
             self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
@@ -109,6 +112,15 @@ class ProgressOracle:
             silent_ms = now_ms - silent_since_ms
             if silent_ms > MAX_SILENCE_MS and silent_ms > MAX_SILENCE_MS + self.compute_extra_ms(key):
                 self.report_no_model(key, f"and no excuse for {silent_ms // HOUR_MS} hours")
+
+    def _observe_generation_limit(self, key: str) -> bool:
+        """Return whether a generation limit was just reached or lifted, or new code restarts the last model's tests."""
+        state = self._world.state
+        earlier_version = self._versions_at_limit.pop(key, None)
+        if not has_trained_last_generation(state, key):
+            return earlier_version is not None
+        self._versions_at_limit[key] = state.project(PROJECT).selected
+        return self._versions_at_limit[key] != earlier_version
 
     def _is_training(self, key: str) -> bool:
         state = self._world.state
