@@ -18,6 +18,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.errors import Code
 from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.jobs.timings import MAX_TRAINING_START_MS
+from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.timings import JobSample
 from statemachine.settings import codec
 from statemachine.settings.automatic_sizes import apply_sizes, fix_sizes
@@ -221,6 +222,21 @@ def test_training_is_measured_by_its_steps_or_else_by_its_games(steps: int, expe
     (sample,) = timings.training.recent
     assert (timings.training.unit, sample.size) == expected
     assert timings.training_time.machine_ms == pytest.approx(4_000, rel=0.1)
+
+
+@pytest.mark.parametrize("has_preprocessing", [False, True])
+def test_the_time_of_the_steps_gives_the_start_up_only_without_other_stages(has_preprocessing: bool) -> None:
+    cluster = MeasuredCluster(build_config())
+    earlier_stages = ("shuffle",) * has_preprocessing
+    for stage in earlier_stages:
+        origin = build_pipeline_origin(Purpose.TRAINING, group="train")
+        cluster.apply_steps(add_item_origin(cluster.state.cluster, add_work(stage, stage), origin))
+        cluster.apply_steps(assign_work(stage, "a"), start_job(stage), complete_job(stage))
+    inputs = (Input("init", digest_of("g0")),)
+    item = add_work("train", "training", inputs=inputs, params={"steps": "32"}, depends_on=earlier_stages)
+    report = {"outputs": (model_file("g1"),), "metrics": {"total_step_seconds": "6"}}
+    cluster.run_job(item, Purpose.TRAINING, lambda _: 10_000, **report)
+    assert cluster.state.timings[CONFIG].training.fixed_ms == (None if has_preprocessing else 4_000)
 
 
 def test_a_job_whose_start_was_never_reported_is_measured_from_its_assignment() -> None:
