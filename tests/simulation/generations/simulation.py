@@ -32,7 +32,7 @@ SPEEDS = {FAST: 1.0, OTHER_FAST: 1.0, SLOW: 0.1}
 MAX_STEP_S = 40
 #: A run that produces no model for this long has stalled.
 MAX_GENERATION_S = 6 * 3_600
-QUEUE_CONTROLLERS = ("training", "population", "yielding", "placement")
+QUEUE_CONTROLLERS = ("replacement", "training", "population", "yielding", "placement")
 #: To save CPU time, the other controllers run after the jobs that concern them, and at this interval.
 OTHER_CONTROLLERS_INTERVAL_S = 900
 LATE_GAIN_ELO = 0.2

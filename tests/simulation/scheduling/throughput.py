@@ -91,8 +91,6 @@ class ThroughputSimulation(HealthyFleet):
         self._speeds: dict[str, float] = {}
         #: The remaining seconds of start-up and of work, by job.
         self._remaining_s: dict[str, list[float]] = {}
-        #: The factor by which the work of each running job lasts longer than its costs.
-        self._slowdowns: dict[str, float] = {}
         templates = templates or builtin_job_templates(nice=0)
         self.apply(*(change_setting(f"template/{name}", template) for name, template in templates.items()))
 
@@ -143,8 +141,7 @@ class ThroughputSimulation(HealthyFleet):
         jobs = self.list_live_jobs()
         for job in jobs:
             if job.job not in self._remaining_s:
-                self._slowdowns[job.job] = self._noise.uniform(0.9, 1.1) / self._speeds[job.peer]
-                work_s = self._compute_work_s(job) * self._slowdowns[job.job]
+                work_s = self._compute_work_s(job) / self._speeds[job.peer] * self._noise.uniform(0.9, 1.1)
                 self._remaining_s[job.job] = [self.costs.start_s, work_s]
                 self.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
         self.elapsed_s += self.step_s
@@ -169,14 +166,10 @@ class ThroughputSimulation(HealthyFleet):
         if job.work_type == "evaluation":
             return int(params["games"]) * costs.match_game_s
         games = sum(self._count_games_by_file(job).values())
-        return self._compute_step_time_s(job) + games * costs.read_game_s + costs.save_s
-
-    def _compute_step_time_s(self, job: Job) -> float:
-        params, costs = self.state.work[job.work].spec.params, self.costs
         step_s = costs.step_s
         if costs.gpu_step and job.needs.gpus and job.work_type == "training":
             step_s = costs.gpu_step.compute_step_s(int(params["batch_size"]), job.needs.gpus * job.needs.nodes)
-        return int(params.get("steps", 0)) * step_s
+        return int(params.get("steps", 0)) * step_s + games * costs.read_game_s + costs.save_s
 
     def _count_games_by_file(self, job: Job) -> dict[str, int]:
         files = (self.state.artifacts[digest] for digest in self.state.work[job.work].reads)
@@ -196,7 +189,7 @@ class ThroughputSimulation(HealthyFleet):
             self.apply(self.result(job), step_ms=0)
         else:
             return
-        del self._remaining_s[job.job], self._slowdowns[job.job]
+        del self._remaining_s[job.job]
 
     def _record_training(self, job: Job) -> None:
         if job.work_type == "training":
@@ -211,8 +204,10 @@ class ThroughputSimulation(HealthyFleet):
         load_s = min(games, self.max_training_games) * self.costs.read_game_s / self._speeds.get(job.peer, 1)
         if load_s >= MIN_REPORTED_LOAD_S:
             metrics["load_seconds"] = str(round(load_s))
-        if self.costs.reports_step_time and (step_time_s := self._compute_step_time_s(job)):
-            metrics["total_step_seconds"] = str(round(step_time_s * self._slowdowns.get(job.job, 1)))
+        if self.costs.reports_step_time and self.costs.step_s:
+            run_s = (self.state.now_ms - self.state.jobs[job.job].started_at_ms) / 1_000
+            fixed_s = self.costs.start_s + self.costs.save_s / self._speeds.get(job.peer, 1)
+            metrics["total_step_seconds"] = str(round(run_s - fixed_s - load_s))
         if omitted_games > 0:
             metrics["omitted_positions"] = str(omitted_games * positions_per_game)
         return replace(super()._model(job), metrics=metrics)
