@@ -47,9 +47,10 @@ def read_config_row(champion: Path) -> dict:
 
 
 def save_champion(url: str, path: Path) -> None:
-    (row,) = httpx.get(f"{url}/overview", timeout=60).raise_for_status().json()["configs"]
+    rows = httpx.get(f"{url}/overview", timeout=60).raise_for_status().json()["configs"]
+    (row,) = [row for row in rows if not row["parent"]]  # A growth attempt is a branch.
     path.with_suffix(".json").write_text(json.dumps(row))
-    subprocess.run([*COMMAND, "models", "get", "--out", str(path), "--api", url], check=True)
+    subprocess.run([*COMMAND, "models", "get", row["config"], "--out", str(path), "--api", url], check=True)
 
 
 def train_missing_champions(rules: str, directory: Path, times: Sequence[float], port: int, slots: int) -> None:
