@@ -68,6 +68,8 @@ SHORT_JOBS_FROM_USE = 0.8
 GROWTH_FACTOR, SHRINK_FACTOR = 1.2, 1.6
 #: The steps shrink sooner, because a trainer with a tenth too many steps cannot keep up.
 STEPS_SHRINK_FACTOR = 1.05
+#: A limit on self-play that lacks more jobs grows at once, because the trainer would wait beside idle machines.
+MAX_MISSING_JOBS = 2
 #: The lead exceeds the games in flight by this factor, so that a finished job has a queued successor.
 LEAD_MARGIN = 1.3
 #: Self-play continues for this many durations of training, because training also waits for a node and for its files.
@@ -197,7 +199,8 @@ def settle_usable_jobs(current: int, target: float, slots: float) -> int:
         return 0
     jobs = math.ceil(target)
     has_bottleneck_changed = (current < slots) != (jobs < slots) and abs(jobs - current) > 1
-    return _settle(0 if has_bottleneck_changed else current, target, GROWTH_FACTOR)
+    is_trainer_waiting = current < slots and jobs - current > MAX_MISSING_JOBS
+    return _settle(0 if has_bottleneck_changed or is_trainer_waiting else current, target, GROWTH_FACTOR)
 
 
 def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet, max_games: float) -> int:

@@ -59,6 +59,5 @@ def test_the_recommended_search_uses_the_surplus_for_as_many_games() -> None:
     (factor,) = re.findall(r"\d+\.\d", fleet.find_bottleneck(KEY).advice)
     fleet.costs = replace_costs(COSTS, selfplay_game_s=float(factor) * COSTS.selfplay_game_s)
     fleet.run(HOUR_S)
-    # The limit on self-play jobs follows only a change of over a fifth, so the trainer may wait a little.
-    assert measure_training_use(fleet) > 0.8
+    assert measure_training_use(fleet) > 0.85
     assert fleet.find_bottleneck(KEY).surplus_machines <= 3

@@ -15,3 +15,8 @@ from ringrift_cluster.controllers.training.sizing import settle_usable_jobs
 )
 def test_a_small_change_applies_only_if_the_bottleneck_changes(current: int, target: float, expected: int) -> None:
     assert settle_usable_jobs(current, target, slots=28) == expected
+
+
+@pytest.mark.parametrize(("current", "target", "expected"), [(20, 22, 20), (20, 23, 23), (40, 45, 40)])
+def test_a_limit_that_keeps_the_trainer_waiting_grows_sooner(current: int, target: float, expected: int) -> None:
+    assert settle_usable_jobs(current, target, slots=28) == expected
