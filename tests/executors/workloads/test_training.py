@@ -139,7 +139,10 @@ def test_a_job_stopped_and_resumed_gives_the_very_model_of_an_unbroken_one(tmp_p
     assert programs.progress(broken)[-1]["counts"]["steps"] == 17
     assert training.main([*words, "--job-dir", str(broken)], StopSignal()) == EXIT_OK
     assert programs.progress(broken)[0]["counts"]["steps"] == 17
-    assert programs.result(broken) == programs.result(unbroken)
+    results = [programs.result(job_dir) for job_dir in (broken, unbroken)]
+    for result in results:
+        del result["metrics"][STEP_METRIC]  # The resumed job has taken fewer steps.
+    assert results[0] == results[1]
     assert (broken / "out" / "model.pt").read_bytes() == (unbroken / "out" / "model.pt").read_bytes()
 
 
