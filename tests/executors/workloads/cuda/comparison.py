@@ -113,7 +113,8 @@ class Comparison:
         assert programs.progress(job_dir)[0]["counts"]["steps"] == STEPS_BEFORE_STOP, "training did not resume"
         cpu_result = programs.result(self.inputs.training_dir)
         assert gpu_result["counts"] == cpu_result["counts"]
-        assert gpu_result["metrics"] | {"device": "cpu"} == cpu_result["metrics"]
+        varying_metrics = {"device": "", "total_step_seconds": ""}
+        assert gpu_result["metrics"] | varying_metrics == cpu_result["metrics"] | varying_metrics
         torch.testing.assert_close(read_weights(job_dir), read_weights(self.inputs.training_dir), rtol=0, atol=0)
 
     def compare_selfplay(self, processes: int = 1) -> None:
