@@ -167,7 +167,7 @@ def _read_reported_ms(job: Job, metric: str) -> int:
 def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSample, unit: str) -> PipelineTimings:
     timing, node = row.training, job.peer
     batch_size = txn.state.work[job.work].spec.params.get("batch_size", "")
-    gpus = TrainingGpus(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus else UNSET
+    gpus = TrainingGpus(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus or batch_size else UNSET
     if txn.cluster.supports(TRAINING_GPUS) and gpus != row.training_gpus:
         row = replace(row, training_gpus=gpus)
         timing = None

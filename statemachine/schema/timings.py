@@ -68,7 +68,7 @@ class TimeAccount(Struct, frozen=True, gc=False):
 
 
 class TrainingGpus(Struct, frozen=True, gc=False):
-    """The GPUs of a training job on all its nodes, and the batch that they share."""
+    """The GPUs of a training job on all its nodes, if any, and its batch."""
 
     count: int
     #: The job's parameter of this name, if any. A waiting item gets a new number of GPUs, but keeps its batch size.
@@ -98,7 +98,7 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     speed_groups: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
     #: The node of the latest job in `training`.
     training_node: Annotated[str | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
-    #: The GPUs of the jobs in `training`. Unset if they had none.
+    #: The GPUs and the batch size of the jobs in `training`. Unset if they had neither.
     training_gpus: Annotated[TrainingGpus | UnsetType, SinceLevel(TRAINING_GPUS)] = UNSET
     #: The search depth to which the config's self-play speeds refer. If set, sizes in `selfplay` are games times depth.
     simulations: Annotated[int | UnsetType, SinceLevel(AUTOMATIC_DEPTH)] = UNSET

@@ -120,12 +120,12 @@ def test_a_silent_trainer_gets_time_for_a_new_node_and_for_more_steps(
 
 @pytest.mark.parametrize(
     ("level", "expected_samples"),
-    [(SUPPORTED_FEATURE_LEVEL, [1, 2, 1, 2, 1, 1]), (TRAINING_GPUS - 1, [1, 2, 3, 4, 5, 6])],
+    [(SUPPORTED_FEATURE_LEVEL, [1, 2, 1, 2, 1, 1, 1, 2]), (TRAINING_GPUS - 1, [1, 2, 3, 4, 5, 6, 7, 8])],
 )
 def test_training_is_measured_anew_with_other_gpus_or_another_batch(level: int, expected_samples: list[int]) -> None:
     pipeline = TimedPipeline({"a": "H100"}, level)
     samples = []
-    for gpus, batch_size in ((0, "8"), (0, "8"), (1, "8"), (1, "8"), (1, "32"), (0, "32")):
+    for gpus, batch_size in ((0, "8"), (0, "8"), (1, "8"), (1, "8"), (1, "32"), (0, "32"), (0, "64"), (0, "64")):
         pipeline.needs = Needs(gpus=gpus)
         work = pipeline.start("training", "a", params={"batch_size": batch_size})
         pipeline.wait(10_000)
