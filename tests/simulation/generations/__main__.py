@@ -10,13 +10,18 @@ from itertools import product
 
 from tests.simulation.generations.phases import WORKLOADS, run_all_phases, run_until_plateau
 
+#: The result of `tests.bench.model_scatter` for a mature Othello config.
+MEASURED_SCATTER_ELO = 15
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.generations", description=__doc__)
     parser.add_argument("--workloads", nargs="+", choices=[*WORKLOADS, "plateau"], default=["othello", "plateau"])
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--generations", type=int, default=2_000, help="the generations before the first fault")
-    parser.add_argument("--scatter", type=float, default=25, help="the standard deviation of a model's Elo")
+    parser.add_argument(
+        "--scatter", type=float, default=MEASURED_SCATTER_ELO, help="the standard deviation of a model's Elo"
+    )
     options = parser.parse_args()
     has_failed = False
     for name, seed in product(options.workloads, options.seeds):
