@@ -1,6 +1,6 @@
 """Measures strength against training time in one long run of `ringrift-node train` with the default settings.
 
-    python -m tests.bench.long_run GAME DIR [--minutes 5 20 60 180] [--level 5] [--chart FILE]
+    python -m tests.bench.long_run GAME DIR [--minutes 5 20 60 180] [--level N] [--chart FILE]
 
 Minutes are the CPU time of the command, its node and all jobs. The champion after each time plays 200 games against the
 previous champion, and 100 games against GRhino or GNU Go, with 64 simulations. DIR keeps the run, its champions and the
@@ -118,7 +118,7 @@ def main() -> None:
     parser.add_argument("game", help="such as othello or go(board_size=7)")
     parser.add_argument("directory", type=Path, metavar="DIR")
     parser.add_argument("--minutes", type=float, nargs="+", default=[5, 20, 60, 180])
-    parser.add_argument("--level", type=int, default=5, help="the level of the outside engine")
+    parser.add_argument("--level", type=int, help="the level of the outside engine (default: its own default)")
     parser.add_argument("--slots", type=int, default=1, help="the number of concurrent jobs")
     parser.add_argument("--port", type=int, default=18770)
     parser.add_argument("--chart", type=Path, metavar="FILE", help="write a chart to this PNG file")
@@ -134,10 +134,11 @@ def main() -> None:
         for earlier, later in itertools.pairwise(champions.values())
     ]
     if engine := gtp_opponents.find_opponent(game):
+        level = args.level or engine.default_level
         for champion in champions.values():
             player = searching_player(game, champion)
-            play_match = partial(gtp_opponents.play_match, game, player, args.level, ENGINE_GAMES)
-            play_or_load_match(champion, f"{engine.name} level {args.level}", play_match)
+            play_match = partial(gtp_opponents.play_match, game, player, level, ENGINE_GAMES)
+            play_or_load_match(champion, f"{engine.name} level {level}", play_match)
     if args.chart:
         game_counts = {minutes: read_config_row(champion)["games"] for minutes, champion in champions.items()}
         draw_chart(args.title, game_counts, results, args.chart)
