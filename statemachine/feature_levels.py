@@ -348,7 +348,7 @@ SPEED_GROUPS = 7
 TRAINING_OVERHEAD = 7
 #: A trainer can report the time of its steps. Slower large jobs lower the start-up of other programs only slowly.
 STEADY_START_UPS = 7
-#: Training is timed anew when its number of GPUs, or the batch size on them, changes.
+#: Training is timed anew when its number of GPUs or its batch size changes.
 TRAINING_GPUS = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.
 #: Repeated collapses are counted.
@@ -357,5 +357,7 @@ SOUND_MODELS = 7
 STRENGTH_TRENDS = 7
 #: The search depth of self-play can be an automatic size.
 AUTOMATIC_DEPTH = 7
+#: New OpenSpiel configs on CPUs train with a larger batch once they are mature.
+MATURE_BATCHES = 7
 #: A config's totals count its imported games separately.
 IMPORTED_GAME_COUNTS = 7

@@ -27,12 +27,19 @@ from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
+from ringrift_cluster.extensions.learner.mature_batch import schedule_mature_batch
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingList
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import NETWORK_GROWTH, OPENSPIEL_CORRECTIONS, OPENSPIEL_GAMES, PYTHON_GAMES
+from statemachine.feature_levels import (
+    MATURE_BATCHES,
+    NETWORK_GROWTH,
+    OPENSPIEL_CORRECTIONS,
+    OPENSPIEL_GAMES,
+    PYTHON_GAMES,
+)
 from statemachine.replica import Consistency
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -212,6 +219,8 @@ def _create_openspiel_config(
         )
         if feature_level >= NETWORK_GROWTH:
             config = enable_growth(config, sizes, facts.cells)
+        if feature_level >= MATURE_BATCHES and not gpu:
+            config = schedule_mature_batch(config, facts)
         return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
 
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}

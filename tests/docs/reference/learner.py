@@ -64,4 +64,6 @@ def read_values_of_new_config(stage_name: str, *, gpu: bool) -> dict[str, str]:
     texts |= dict.fromkeys(derived_names, "automatic")
     if stage_name == "training":
         texts |= {name: f"{code(value)} at first" for name, value in config.training.params_by_games[0].items()}
+        if not gpu:
+            texts["batch_size"] += " at first"  # `configs create` adds a larger batch to the schedule.
     return texts
