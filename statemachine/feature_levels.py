@@ -349,7 +349,7 @@ TRAINING_OVERHEAD = 7
 #: A trainer can report the time of its steps. Slower large jobs lower the start-up of other programs only slowly.
 STEADY_START_UPS = 7
 #: Training is timed anew when its number of GPUs or its batch size changes.
-TRAINING_GPUS = 7
+TRAINING_SETUPS = 7
 #: After a collapse, training returns to the newest model that a gating match has shown to be sound.
 #: Repeated collapses are counted.
 SOUND_MODELS = 7

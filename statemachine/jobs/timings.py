@@ -24,14 +24,14 @@ from statemachine.feature_levels import (
     INDEPENDENT_STAGES,
     SPEED_GROUPS,
     STEADY_START_UPS,
-    TRAINING_GPUS,
     TRAINING_OVERHEAD,
+    TRAINING_SETUPS,
 )
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.gate_role import is_gate_required
 from statemachine.origins import get_item_origin
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.timings import JobSample, PipelineTimings, TimeAccount, Timing, TrainingGpus
+from statemachine.schema.timings import JobSample, PipelineTimings, TimeAccount, Timing, TrainingSetup
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.tallies import total_games
@@ -167,9 +167,9 @@ def _read_reported_ms(job: Job, metric: str) -> int:
 def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSample, unit: str) -> PipelineTimings:
     timing, node = row.training, job.peer
     batch_size = txn.state.work[job.work].spec.params.get("batch_size", "")
-    gpus = TrainingGpus(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus or batch_size else UNSET
-    if txn.cluster.supports(TRAINING_GPUS) and gpus != row.training_gpus:
-        row = replace(row, training_gpus=gpus)
+    setup = TrainingSetup(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus or batch_size else UNSET
+    if txn.cluster.supports(TRAINING_SETUPS) and setup != row.training_setup:
+        row = replace(row, training_setup=setup)
         timing = None
     if txn.cluster.supports(SPEED_GROUPS) and node != row.training_node:
         row = replace(row, training_node=node)

@@ -12,8 +12,8 @@ from statemachine.feature_levels import (
     PROGRAM_LIMITS,
     SPEED_GROUPS,
     STEADY_START_UPS,
-    TRAINING_GPUS,
     TRAINING_OVERHEAD,
+    TRAINING_SETUPS,
 )
 from statemachine.schema.program_limits import ProgramLimits
 from statemachine.versioned_structs import SinceLevel
@@ -67,10 +67,11 @@ class TimeAccount(Struct, frozen=True, gc=False):
     count_milli: int = 0
 
 
-class TrainingGpus(Struct, frozen=True, gc=False):
-    """The GPUs of a training job on all its nodes, if any, and its batch."""
+class TrainingSetup(Struct, frozen=True, gc=False):
+    """The properties of a training job on which the duration of its steps depends."""
 
-    count: int
+    #: The number of GPUs on all its nodes.
+    gpus: int
     #: The job's parameter of this name, if any. A waiting item gets a new number of GPUs, but keeps its batch size.
     batch_size: str
 
@@ -99,7 +100,7 @@ class PipelineTimings(Struct, frozen=True, gc=False):
     #: The node of the latest job in `training`.
     training_node: Annotated[str | UnsetType, SinceLevel(SPEED_GROUPS)] = UNSET
     #: The GPUs and the batch size of the jobs in `training`. Unset if they had neither.
-    training_gpus: Annotated[TrainingGpus | UnsetType, SinceLevel(TRAINING_GPUS)] = UNSET
+    training_setup: Annotated[TrainingSetup | UnsetType, SinceLevel(TRAINING_SETUPS)] = UNSET
     #: The search depth to which the config's self-play speeds refer. If set, sizes in `selfplay` are games times depth.
     simulations: Annotated[int | UnsetType, SinceLevel(AUTOMATIC_DEPTH)] = UNSET
 

@@ -9,8 +9,8 @@ from statemachine.feature_levels import (
     SPEED_GROUPS,
     STEADY_START_UPS,
     SUPPORTED_FEATURE_LEVEL,
-    TRAINING_GPUS,
     TRAINING_OVERHEAD,
+    TRAINING_SETUPS,
 )
 from statemachine.jobs.hung_jobs import MIN_GAP_SAMPLES, explain_if_hung
 from statemachine.settings import Timing
@@ -120,7 +120,7 @@ def test_a_silent_trainer_gets_time_for_a_new_node_and_for_more_steps(
 
 @pytest.mark.parametrize(
     ("level", "expected_samples"),
-    [(SUPPORTED_FEATURE_LEVEL, [1, 2, 1, 2, 1, 1, 1, 2]), (TRAINING_GPUS - 1, [1, 2, 3, 4, 5, 6, 7, 8])],
+    [(SUPPORTED_FEATURE_LEVEL, [1, 2, 1, 2, 1, 1, 1, 2]), (TRAINING_SETUPS - 1, [1, 2, 3, 4, 5, 6, 7, 8])],
 )
 def test_training_is_measured_anew_with_other_gpus_or_another_batch(level: int, expected_samples: list[int]) -> None:
     pipeline = TimedPipeline({"a": "H100"}, level)
