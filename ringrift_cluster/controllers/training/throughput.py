@@ -108,5 +108,10 @@ def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) 
         return 100
     if not batch_size.isdecimal() or not totals.played_game_count or not totals.positions:
         return 100
-    samples_per_game = training.steps_per_thousand_games * int(batch_size) / 1_000
+    samples_per_step = int(batch_size)
+    timings = state.timings.get(totals.config)
+    if timings is not None and timings.training_setup and timings.training_setup.batch_size.isdecimal():
+        # Until a larger batch has been timed, its fewer steps would make the trainer seem several times as fast.
+        samples_per_step = min(samples_per_step, int(timings.training_setup.batch_size))
+    samples_per_game = training.steps_per_thousand_games * samples_per_step / 1_000
     return min(math.ceil(100 * totals.positions / totals.played_game_count / max(samples_per_game, 1)), 100)

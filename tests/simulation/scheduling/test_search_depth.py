@@ -9,6 +9,8 @@ from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
+from ringrift_cluster.extensions.learner.growth_limits import enable_growth
+from ringrift_cluster.extensions.learner.mature_batch import schedule_mature_batch
 from statemachine.schema.jobs import Job
 from statemachine.settings.search_depth import read_config_depth, read_depth
 from tests.bench.fleet_scaling import OthelloFleet
@@ -86,3 +88,24 @@ def test_the_waiting_games_of_a_shallow_search_do_not_stop_a_deeper_search() -> 
     generation_count = len(fleet.history)
     fleet.run(1_800)
     assert len(fleet.history) > generation_count
+
+
+class CpuFleet(ThroughputSimulation):
+    """A step on a CPU takes longer with a larger batch, but less than proportionally."""
+
+    def _compute_work_s(self, job: Job) -> float:
+        batch_size = int(self.state.work[job.work].spec.params.get("batch_size", 64))
+        return super()._compute_work_s(job) * (batch_size / 64) ** 0.8
+
+
+def test_the_depth_does_not_dip_when_the_batch_grows() -> None:
+    facts = measure_game_properties(KEY)
+    sizes = openspiel_settings.choose_default_hyperparameters(facts)
+    config = enable_growth(openspiel_settings.build_openspiel_game_config(facts, sizes), sizes, facts.cells)
+    costs = ProgramCosts(start_s=4, selfplay_game_s=0.1, match_game_s=0.05, step_s=0.04, simulations=sizes.simulations)
+    fleet = CpuFleet(costs, step_s=5, templates=openspiel_settings.build_openspiel_job_templates())
+    fleet.add_nodes(6, slots=8)
+    fleet.set_config(KEY, schedule_mature_batch(config, facts))
+    depths = record_depths(fleet, 25)
+    assert fleet.state.timings[KEY].training_setup.batch_size == "256"
+    assert depths == sorted(depths)
