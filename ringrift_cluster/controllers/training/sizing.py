@@ -70,6 +70,8 @@ GROWTH_FACTOR, SHRINK_FACTOR = 1.2, 1.6
 STEPS_SHRINK_FACTOR = 1.05
 #: A limit on self-play that lacks more jobs grows at once, because the trainer would wait beside idle machines.
 MAX_MISSING_JOBS = 2
+#: A large limit must also lack this share of its jobs, or it would follow each peak of the noise.
+MAX_MISSING_SHARE = 0.1
 #: The lead exceeds the games in flight by this factor, so that a finished job has a queued successor.
 LEAD_MARGIN = 1.3
 #: Self-play continues for this many durations of training, because training also waits for a node and for its files.
@@ -199,7 +201,7 @@ def settle_usable_jobs(current: int, target: float, slots: float) -> int:
         return 0
     jobs = math.ceil(target)
     has_bottleneck_changed = (current < slots) != (jobs < slots) and abs(jobs - current) > 1
-    is_trainer_waiting = current < slots and jobs - current > MAX_MISSING_JOBS
+    is_trainer_waiting = current < slots and jobs - current > max(MAX_MISSING_JOBS, MAX_MISSING_SHARE * current)
     return _settle(0 if has_bottleneck_changed or is_trainer_waiting else current, target, GROWTH_FACTOR)
 
 
