@@ -94,7 +94,7 @@ def list_branch_warnings(state: State, spec: BranchSpec, changes: Mapping[str, A
     config = build_branch_config(spec.parent, state.settings[f"config/{spec.parent}"].value, spec.changes)
     warnings = learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
     warnings += list_requirement_warnings(state, config, spec.changes)
-    return warnings + trainer_resources.list_trainer_warnings(state, config)
+    return warnings + trainer_resources.list_trainer_warnings(state, spec.parent, config)
 
 
 def _require_parent_config(state: State, parent: str) -> GameConfig:

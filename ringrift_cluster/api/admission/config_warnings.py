@@ -24,9 +24,13 @@ from statemachine.state import State
 
 def list_config_warnings(state: State, key: str, new_config: GameConfig) -> list[str]:
     """Return the warnings for writing the setting of a new or an existing config."""
-    warnings = _list_first_model_warnings(state, key, new_config) + list_trainer_warnings(state, new_config)
+    warnings = _list_first_model_warnings(state, key, new_config) + list_trainer_warnings(state, key, new_config)
     if old_config := state.stored_configs.get(key):
         warnings += list_kept_memory_warnings(state, old_config, new_config)
+        for stage in ("selfplay", "training"):
+            old_params, new_params = (getattr(config, stage).stage.params for config in (old_config, new_config))
+            changed_names = [name for name, value in new_params.items() if value != old_params.get(name)]
+            warnings += _list_override_warnings(key, new_config, stage, changed_names)
     return warnings
 
 
@@ -115,12 +119,17 @@ def list_scheduled_parameter_warnings(state: State, setting: str, path: str, nam
         for stage, rules in (("selfplay", config.selfplay), ("training", config.training)):
             params_path = f"{stage}.stage.{PARAMS}"
             sources = ((f"config/{key}", params_path), (f"template/{rules.stage.template}", "defaults"))
-            if (setting, path) not in sources:
-                continue
-            for name in names:
-                if schedule := _find_schedule_of_parameter(config, stage, name):
-                    remedy = f"run `ringrift-node configs set {key} {params_path}.{name}=VALUE`"
-                    warnings.append(f"{schedule} of {key} overrides {name}; to use a fixed value instead, {remedy}")
+            if (setting, path) in sources:
+                warnings += _list_override_warnings(key, config, stage, names)
+    return warnings
+
+
+def _list_override_warnings(key: str, config: GameConfig, stage: str, names: Collection[str]) -> list[str]:
+    warnings = []
+    for name in names:
+        if schedule := _find_schedule_of_parameter(config, stage, name):
+            remedy = f"run `ringrift-node configs set {key} {stage}.stage.{PARAMS}.{name}=VALUE`"
+            warnings.append(f"{schedule} of {key} overrides {name}; to use a fixed value instead, {remedy}")
     return warnings
 
 

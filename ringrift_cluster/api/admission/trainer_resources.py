@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.engines.learner_parameters import find_program
+from ringrift_cluster.api.admission.config_parameters import compute_scheduled_values
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, TRAINING_RAM_BYTES
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH
 from ringrift_cluster.projects.requirements import list_idle_nodes
@@ -106,7 +107,7 @@ def list_kept_memory_warnings(state: State, old: GameConfig, new: GameConfig) ->
     return [warning]
 
 
-def list_trainer_warnings(state: State, config: GameConfig) -> list[str]:
+def list_trainer_warnings(state: State, key: str, config: GameConfig) -> list[str]:
     """Warn if each of several GPUs gets at most half of the default memory or batch."""
     needs = state.resource_needs(config.training.stage)
     gpu_count = needs.gpus * needs.nodes
@@ -120,7 +121,9 @@ def list_trainer_warnings(state: State, config: GameConfig) -> list[str]:
             "copy of the window, so few games fit; use fewer GPUs, or set "
             f"training.ram_bytes={default_bytes // GIB}GiB if a node has that much"
         )
-    batch_size, default_size = config.training.stage.params.get("batch_size", ""), _compute_default_batch_size(needs)
+    scheduled_size = compute_scheduled_values(state, key, config).get(_BATCH_PATH)
+    batch_size = scheduled_size or config.training.stage.params.get("batch_size", "")
+    default_size = _compute_default_batch_size(needs)
     if batch_size.isdecimal() and int(batch_size) <= default_size // 2:
         warnings.append(
             f"{gpu_count} GPUs share a batch of {batch_size} positions, which can be slower than one GPU; set "

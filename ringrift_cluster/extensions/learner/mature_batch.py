@@ -14,7 +14,7 @@ from ringrift_cluster.extensions.learner.growth_limits import CPU_NETWORK_BYTES,
 from statemachine.commands.growth import NetworkSize
 from statemachine.settings.game_configs import GameConfig
 
-#: The age at which the search deepens for the second time.
+#: Roughly the age at which the search deepens for the second time. A schedule counts games of an estimated length.
 MATURE_POSITIONS = 600_000
 MATURE_BATCH_SIZES = (128, 256)
 

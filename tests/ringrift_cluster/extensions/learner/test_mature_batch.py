@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import measure_game_properties
+from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
 from ringrift_cluster.extensions.learner.mature_batch import MATURE_POSITIONS
 from statemachine.schema.figures import Totals
@@ -49,3 +51,18 @@ def test_a_set_value_replaces_only_its_own_schedule(cluster: Cluster, name: str,
     default_params = compute_training_params(cluster.get_config(), MANY_GAMES)
     cluster.run("configs", "set", "hex", f"{name}={value}")
     assert compute_training_params(cluster.get_config(), MANY_GAMES) == default_params | {name: value}
+
+
+@pytest.mark.parametrize(("name", "count"), [("batch_size", 1), ("learning_rate", 1), ("weight_decay", 0)])
+def test_a_write_of_the_setting_warns_about_a_scheduled_parameter(cluster: Cluster, name: str, count: int) -> None:
+    config = cluster.get_config()
+    stage = replace(config.training.stage, params=config.training.stage.params | {name: "1"})
+    changed_config = replace(config, training=replace(config.training, stage=stage))
+    assert len(list_config_warnings(cluster.voter.machine.state, "hex", changed_config)) == count
+    assert cluster.run("configs", "set", "hex", f"{name}=1")["warnings"] == []
+
+
+def test_the_advice_for_several_gpus_names_the_scheduled_batch(cluster: Cluster) -> None:
+    schedule = '{"0": {"learning_rate": "0.001", "batch_size": "192"}}'
+    cluster.run("settings", "change", "config/hex", f"training.params_by_games={schedule}")
+    assert any("192" in warning for warning in cluster.run("configs", "set", "hex", "training.gpus=4")["warnings"])
