@@ -110,8 +110,9 @@ def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) 
         return 100
     samples_per_step = int(batch_size)
     timings = state.timings.get(totals.config)
-    if timings is not None and timings.training_setup and timings.training_setup.batch_size.isdecimal():
-        # Until a larger batch has been timed, its fewer steps would make the trainer seem several times as fast.
-        samples_per_step = min(samples_per_step, int(timings.training_setup.batch_size))
+    timed_setup = timings.training_setup if timings is not None else None
+    if timed_setup and not timed_setup.gpus and timed_setup.batch_size.isdecimal():
+        # A larger batch allows fewer steps, but on a CPU each step then takes longer than the timed steps did.
+        samples_per_step = min(samples_per_step, int(timed_setup.batch_size))
     samples_per_game = training.steps_per_thousand_games * samples_per_step / 1_000
     return min(math.ceil(100 * totals.positions / totals.played_game_count / max(samples_per_game, 1)), 100)
