@@ -17,7 +17,7 @@ from statemachine.work import chains
 from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.strengths import BASELINE_ELO, LearningCurve, Weights, compute_expected_score
-from tests.simulation.cluster.trainers import POSITIONS_PER_GAME, USUAL_MINUTES, Trainer
+from tests.simulation.cluster.trainers import POSITIONS_PER_GAME, USUAL_MINUTES, Trainer, count_usual_steps
 from tests.simulation.cluster.units import MIB, MINUTE_MS
 from tests.simulation.cluster.world import SMALL_FILE_BYTES, World
 from tests.support.state_machine import digest_of
@@ -82,7 +82,7 @@ class Programs:
         machines = filter(None, (self._world.machines.get(member.peer) for member in members))
         # A trainer prepares its batches on the CPU, so it depends less on the GPU than self-play does.
         speed = math.sqrt(min(machine.speed for machine in machines))
-        steps = int(work.spec.params.get("steps", 0))
+        steps = count_usual_steps(work.spec.params)
         return self.get_trainer(job.config).compute_minutes(self.count_window_games(work), steps) / speed
 
     def _list_window(self, training: Work) -> list[Artifact]:
@@ -167,7 +167,7 @@ class Programs:
         trainer, window_games = self.get_trainer(job.config), self.count_window_games(work)
         metrics = trainer.build_metrics(window_games)
         if trainer.reports_step_time and not is_from_user(work):
-            step_share = trainer.compute_step_share(window_games, int(work.spec.params.get("steps", 0)))
+            step_share = trainer.compute_step_share(window_games, count_usual_steps(work.spec.params))
             duration_ms = self._world.machines[job.peer].processes[job.job].total_ms
             metrics["total_step_seconds"] = str(round(step_share * duration_ms / 1_000))
         if work.spec.template != "train":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -12,6 +13,12 @@ USUAL_GAMES = 600
 #: The part of the usual duration in which a trainer with a step schedule loads its window.
 LOADING_SHARE = 0.1
 POSITIONS_PER_GAME = 20
+USUAL_BATCH_SIZE = 64
+
+
+def count_usual_steps(params: Mapping[str, str]) -> int:
+    """Return the number of steps with the usual batch that take as long as the steps of a job."""
+    return int(params.get("steps", 0)) * int(params.get("batch_size", USUAL_BATCH_SIZE)) // USUAL_BATCH_SIZE
 
 
 class Workload(StrEnum):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.sizing import GENERATION_START_SHARE
+from ringrift_cluster.controllers.training.throughput import measure_trainer
 from statemachine.settings import Autoscaling
 from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.directed.runner import DirectedRun
@@ -12,7 +13,7 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.programs import DURATION_MINUTES, PACK, SHUFFLE, USUAL_SIZES
 from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config
-from tests.simulation.cluster.trainers import Trainer, Workload
+from tests.simulation.cluster.trainers import USUAL_BATCH_SIZE, Trainer, Workload
 from tests.support.state_machine import change_setting
 
 MEMORY_GAMES = 500
@@ -103,3 +104,26 @@ def train_with_fixed_steps(run: DirectedRun) -> None:
     max_games = games_per_minute * GENERATION_START_MINUTES / GENERATION_START_SHARE
     if games > max_games:
         run.world.findings.report(Rule.SIZES, f"a generation has {games} games, but {max_games:.0f} hide its start-up")
+
+
+def _estimate_training_ms_per_game(run: DirectedRun) -> float:
+    state = run.state
+    trainer = measure_trainer(state, SOLO_CONFIG, state.configs()[SOLO_CONFIG], state.totals[SOLO_CONFIG], 100)
+    assert trainer is not None
+    return trainer.game_ms
+
+
+def reach_scheduled_batch(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=3)
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED, reports_step_time=True)
+    large_batch = str(4 * USUAL_BATCH_SIZE)
+    schedule = {0: {"batch_size": str(USUAL_BATCH_SIZE)}, 1_500: {"batch_size": large_batch}}
+    _add_config(run, steps_per_thousand_games=100, params_by_games=schedule)
+    while run.state.work[run.wait_for_running_job("training").work].spec.params["batch_size"] != large_batch:
+        run.wait_for_models(1)
+    small_batch_ms = _estimate_training_ms_per_game(run)
+    run.wait_for_models(1)
+    ratio = _estimate_training_ms_per_game(run) / small_batch_ms
+    if ratio < 3:
+        run.world.findings.report(Rule.SIZES, f"a fourfold batch is planned with {ratio:.1f} times the training time")
+    run.wait_for_models(3)

@@ -135,6 +135,9 @@ REVERTS = {
         pacing.train_on_only_large_machine,
         {"ringrift_cluster.scheduler.scheduling_pass.list_room_for_next_training": lambda *_, **__: []},
     ),
+    "larger-batch-keeps-old-timing": Revert(
+        Rule.SIZES, sizes.reach_scheduled_batch, {"statemachine.jobs.timings.TRAINING_SETUPS": NEVER}
+    ),
     "fixed-steps-count-as-start-up": Revert(
         Rule.SIZES,
         sizes.train_with_fixed_steps,
