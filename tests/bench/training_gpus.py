@@ -27,7 +27,7 @@ def set_values(simulation: ThroughputSimulation, values: Mapping[str, str]) -> N
     if values:
         simulation.apply(prepare_change(state, ConfigChange(config=KEY, values=dict(values))).command)
     needs = state.resource_needs(state.stored_configs[KEY].training.stage)
-    simulation.max_training_games = Reservation(needs.ram_bytes, needs.gpus).window_bytes // GAME_BYTES
+    simulation.max_training_games = Reservation(needs.ram_bytes, max(needs.gpus, 1)).window_bytes // GAME_BYTES
 
 
 def run_for_an_hour(simulation: ThroughputSimulation) -> float:

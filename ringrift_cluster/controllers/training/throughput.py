@@ -111,7 +111,8 @@ def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) 
     samples_per_step = int(batch_size)
     timings = state.timings.get(totals.config)
     timed_setup = timings.training_setup if timings is not None else None
-    if timed_setup and not timed_setup.gpus and timed_setup.batch_size.isdecimal():
+    trains_on_cpu = not state.resource_needs(training.stage).gpus
+    if trains_on_cpu and timed_setup and not timed_setup.gpus and timed_setup.batch_size.isdecimal():
         # A larger batch allows fewer steps, but on a CPU each step then takes longer than the timed steps did.
         samples_per_step = min(samples_per_step, int(timed_setup.batch_size))
     samples_per_game = training.steps_per_thousand_games * samples_per_step / 1_000

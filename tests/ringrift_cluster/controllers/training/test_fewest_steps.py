@@ -14,15 +14,25 @@ from tests.support.timed_jobs import TimedPipeline
 
 
 @pytest.mark.parametrize(
-    ("gpus", "timed_batch_size", "percent"),
-    [(0, "120", 50), (0, "240", 25), (0, "480", 25), (0, "auto", 25), (1, "120", 25)],
+    ("timed_gpus", "gpus", "timed_batch_size", "percent"),
+    [
+        (0, 0, "120", 50),
+        (0, 0, "240", 25),
+        (0, 0, "480", 25),
+        (0, 0, "auto", 25),
+        (1, 4, "120", 25),
+        (0, 4, "120", 25),
+        (1, 0, "120", 25),
+    ],
 )
-def test_only_a_cpu_waits_for_the_timing_of_a_larger_batch(gpus: int, timed_batch_size: str, percent: int) -> None:
+def test_only_a_cpu_waits_for_the_timing_of_a_larger_batch(
+    timed_gpus: int, gpus: int, timed_batch_size: str, percent: int
+) -> None:
     pipeline = TimedPipeline({"a": "H100"}, steps_per_thousand_games=1_000)
-    pipeline.needs = Needs(gpus=gpus)
+    pipeline.needs = Needs(gpus=timed_gpus)
     work = pipeline.start("training", "a", params={"batch_size": timed_batch_size})
     pipeline.wait(10_000)
     pipeline.finish_training(work)
-    training = replace(pipeline.config.training, stage=Stage(TEMPLATE, {"batch_size": "240"}))
+    training = replace(pipeline.config.training, stage=Stage(TEMPLATE, {"batch_size": "240"}, needs=Needs(gpus=gpus)))
     config = replace(pipeline.config, training=training)
     assert compute_min_steps_percent(pipeline.state, config, Totals(CONFIG, games=100, positions=6_000)) == percent
