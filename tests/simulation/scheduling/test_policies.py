@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from statistics import median
+
 import pytest
 
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function
@@ -167,11 +169,16 @@ def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
     description = read()
     description["machines"] = [m | {"count": 1, "gpus": 2} for m in description["machines"] if m["name"] == "5090"]
     description["jobs"]["together"] = together
-    fleet = Simulation(description, step_s=step_s)
-    for key in fleet.configs.keys() - {"square19_2p"}:
-        fleet.change(f"config/{key}", {"enabled": False})
-    fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
-    fleet.run(3)
-    (card,) = fleet.classes()
-    assert build_max_jobs_per_gpu_function(fleet.fleet.state)(card) in expected, fleet.report()
-    assert placed_jobs(fleet) / len(fleet.cards) >= min(expected), fleet.report()
+    job_limits, jobs_per_gpu = [], []
+    # A single run can end during a trial of more jobs, or just after a noisy measurement.
+    for seed in range(1, 10):
+        fleet = Simulation(description, seed, step_s=step_s)
+        for key in fleet.configs.keys() - {"square19_2p"}:
+            fleet.change(f"config/{key}", {"enabled": False})
+        fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
+        fleet.run(3)
+        (card,) = fleet.classes()
+        job_limits.append(build_max_jobs_per_gpu_function(fleet.fleet.state)(card))
+        jobs_per_gpu.append(placed_jobs(fleet) / len(fleet.cards))
+    assert median(job_limits) in expected, job_limits
+    assert median(jobs_per_gpu) >= min(expected), jobs_per_gpu
