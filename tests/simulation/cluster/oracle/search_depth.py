@@ -45,6 +45,8 @@ class DepthOracle:
 
     def _check_item(self, item: Work) -> None:
         key, depth = item.spec.config, read_depth(item)
+        if key not in self._world.state.stored_configs:
+            return  # The rule for deletions reports an item of a deleted config.
         selfplay = self._world.state.stored_configs[key].selfplay
         lowest_depth = int(selfplay.stage.params.get("simulations", USUAL_DEPTH))
         max_depth = selfplay.max_simulations or lowest_depth
