@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from executors.storage.publishing import publish_file, sync_name
+from ringrift_cluster.fleet.systemd_unit import get_boot_target, render_fleet_unit
 
 #: Prefix of the response line, which distinguishes it from the output of login scripts.
 RESPONSE_PREFIX = "ringrift-answer "
@@ -52,28 +53,6 @@ while :; do
     case $? in 0 | 2 | 70 | 130 | 143) exit ;; esac
     sleep 2
 done
-"""
-UNIT = """[Unit]
-Description=ringrift-cluster node {name}
-After=network-online.target
-Wants=network-online.target
-StartLimitIntervalSec=300
-StartLimitBurst=10
-
-[Service]
-ExecStart=/bin/sh "{start}"
-SyslogIdentifier=ringrift-node
-Restart=on-failure
-RestartSec=2
-RestartPreventExitStatus=2 70 130 143
-RestartForceExitStatus=SIGHUP SIGPIPE
-KillMode=process
-TimeoutStopSec=120
-LimitNOFILE=65536
-OOMPolicy=continue
-
-[Install]
-WantedBy={target}
 """
 
 
@@ -244,8 +223,8 @@ class NodeService:
             return
         unit_file = self._get_systemd_unit_path()
         unit_file.parent.mkdir(parents=True, exist_ok=True)
-        target = "multi-user.target" if self.kind == "system" else "default.target"
-        unit_text = UNIT.format(name=self.name, start=self._escape_start_script_path(), target=target)
+        target = get_boot_target(is_system=self.kind == "system")
+        unit_text = self._render_unit()
         if unit_file.is_symlink():
             unit_file.write_text(unit_text, encoding="utf-8")  # Replacing the link would unmask a masked unit.
         else:
@@ -254,6 +233,15 @@ class NodeService:
         run_command(*self._systemctl, "enable", self.unit)
         with suppress(FileNotFoundError):
             sync_name(unit_file.parent / f"{target}.wants" / self.unit)  # The link that starts the node at boot.
+
+    def has_outdated_unit(self) -> bool:
+        if not self._is_systemd_unit_for_this_install():
+            return False
+        return self._get_systemd_unit_path().read_text(encoding="utf-8") != self._render_unit()
+
+    def _render_unit(self) -> str:
+        command = f'/bin/sh "{self._escape_start_script_path()}"'
+        return render_fleet_unit(self.name, command, is_system=self.kind == "system")
 
     def _get_systemd_unit_path(self) -> Path:
         unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user")

@@ -194,10 +194,10 @@ class NodeInstallation:
                 (self._get_data_dir() / "node-token").unlink(missing_ok=True)
             wheel, data = (wheel, files[wheel]) if wheel else self._build_wheel_from_installed_release(release)
             self._install_wheel_as_release(data, wheel, release, extras)
+            if self.service.has_outdated_unit() or self.service.is_migrating_to_systemd():
+                self._require_restart()
             self.service.install()
             self._delete_old_releases(release)
-            if self.service.is_migrating_to_systemd():
-                self._require_restart()
         return {"changed": self.unapplied.exists()}
 
     def switch_release(self, files: Mapping[str, bytes], release: str, restart: bool) -> dict[str, Any]:

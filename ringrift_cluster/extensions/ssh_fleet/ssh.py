@@ -29,7 +29,14 @@ from ringrift_cluster.extensions.ssh_client.login import (
     log_in,
 )
 from ringrift_cluster.extensions.ssh_fleet import maintenance
-from ringrift_cluster.fleet import installation_damage, libraries, node_service, on_machine, private_python
+from ringrift_cluster.fleet import (
+    installation_damage,
+    libraries,
+    node_service,
+    on_machine,
+    private_python,
+    systemd_unit,
+)
 from ringrift_cluster.fleet.wheel import read_bundled_pip_wheel
 from statemachine.settings import Machine
 
@@ -48,7 +55,7 @@ FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
-_SHARED_MODULES = (durable_files, paced_writes, publishing, node_service)
+_SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
 _MODULES = (*_SHARED_MODULES, torch_builds, installation_damage, libraries, on_machine, maintenance)
 _BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
 _LOAD = """

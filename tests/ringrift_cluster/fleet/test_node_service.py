@@ -112,3 +112,23 @@ def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
         assert before.get_node_pid() == 0
     finally:
         subprocess.run(["systemctl", "--user", "stop", after.unit], check=True)
+
+
+def test_an_update_renews_an_old_unit_and_requires_one_restart(machine, tmp_path, monkeypatch):
+    machine("lingering")
+    node = NodeInstallation(str(tmp_path / "nodes"), "n")
+    (node.folder / "releases").mkdir(parents=True)
+    (node.folder / "node.toml").touch()
+    monkeypatch.setattr(node, "_install_wheel_as_release", lambda *_: None)
+
+    def requires_restart() -> bool:
+        return node.install_release({"a.whl": b""}, "a.whl", "release")["changed"]
+
+    assert not requires_restart()
+    unit_file = tmp_path / ".config/systemd/user" / node.service.unit
+    current_text = unit_file.read_text()
+    assert not requires_restart()
+    unit_file.write_text(f'[Service]\nExecStart=/bin/sh "{node.folder}/start"\n')
+    assert requires_restart()
+    assert unit_file.read_text() == current_text
+    assert requires_restart(), "a repeated update still restarts the node"
