@@ -22,6 +22,7 @@ import httpx
 import msgspec
 
 from executors.machine.owner_hours import AvailabilitySchedule
+from executors.process.oom_kills import raise_oom_score
 from executors.text import files as text_files
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.peers import PREEMPTED
@@ -149,6 +150,7 @@ class PreemptionNoticePoller:
         except OSError as error:
             self._record_query_error("command", name, str(error))
             return ""
+        raise_oom_score(f"/proc/{process.pid}")
         notice = None
         try:
             async with asyncio.timeout(QUERY_TIMEOUT_S):

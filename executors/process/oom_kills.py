@@ -1,4 +1,7 @@
-"""Observes the kernel's OOM killer while a job runs. The shim imports this module, so its rules apply here too."""
+"""Directs the kernel's OOM killer to jobs, and observes its kills.
+
+The shim imports this module, so its rules apply here too.
+"""
 
 # pathlib would double the shim's start-up time.
 # ruff: noqa: PTH115, PTH123
@@ -12,6 +15,21 @@ CGROUP_MEMBERSHIP = "/proc/self/cgroup"
 MACHINE_STATISTICS = "/proc/vmstat"
 #: Maximum time between an OOM kill and the exit of its victim, as the shim sees them by polling once per second.
 MAX_EXIT_DELAY_S = 3.0
+#: The OOM killer counts a program as larger than the node by this many thousandths of the memory limit. With the
+#: maximum, the kernel would kill every job before an unrelated process that has taken all of the memory.
+OOM_SCORE_MARGIN = 500
+MAX_OOM_SCORE = 1000
+
+
+def raise_oom_score(process_dir: str = "/proc/self") -> None:
+    """Make the OOM killer choose a new process before the node, whose score it inherited. This needs no privilege."""
+    path = f"{process_dir}/oom_score_adj"
+    try:
+        score = int(read_kernel_file(path)) + OOM_SCORE_MARGIN
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(str(min(max(score, 0), MAX_OOM_SCORE)))
+    except (OSError, ValueError):
+        pass  # This is not Linux, or the process has exited.
 
 
 def read_oom_kill_count() -> int:

@@ -19,10 +19,11 @@ if TYPE_CHECKING:
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import job_output, linked_inputs, short_tmpdir, stop_signals
+    from executors.process import job_output, linked_inputs, oom_kills, short_tmpdir, stop_signals
 else:
     import job_output
     import linked_inputs
+    import oom_kills
     import short_tmpdir
     import stop_signals
 
@@ -48,7 +49,7 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (order["open_files"], hard))
         except (OSError, ValueError):
             pass  # The hard limit has been lowered, so the job keeps the inherited limit.
-    clear_oom_protection()
+    oom_kills.raise_oom_score()
     if job_dir := order["env"].get("RINGRIFT_JOB_DIR"):
         linked_inputs.protect_linked_inputs(job_dir)
     os.chdir(order["cwd"])
@@ -91,18 +92,6 @@ def require_shebang_interpreter(program: str, env: dict[str, str]) -> None:
         fault = f"specifies the interpreter {os.fsdecode(names[0])}, which does not exist"
     if fault:
         raise FileNotFoundError(errno.ENOENT, f"the first line of {path} {fault}")
-
-
-def clear_oom_protection(score: str = "/proc/self/oom_score_adj") -> None:
-    """Remove any OOM killer protection that was inherited from the node process. Linux only."""
-    try:
-        with open(score, encoding="utf-8") as file:
-            if int(file.read(16)) >= 0:
-                return
-        with open(score, "w", encoding="utf-8") as file:
-            file.write("0")
-    except (OSError, ValueError):
-        pass  # This is not Linux, or the score cannot be changed.
 
 
 def start_job_process(order: dict[str, Any], output: job_output.JobOutput) -> int:

@@ -21,6 +21,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
+from executors.process.oom_kills import raise_oom_score
 from executors.text import decoder_errors
 from ringrift_cluster.config.prices import convert_price_to_setting_fields, round_price_up_to_cents
 from ringrift_cluster.extensions.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
@@ -134,6 +135,7 @@ class Provider:
             )
         except OSError as error:
             raise ProviderFailed(f"cannot run the provider command {self._command[0]}: {error.strerror}") from error
+        raise_oom_score(f"/proc/{process.pid}")
         try:
             async with asyncio.timeout(timeout_s):
                 out, err = await process.communicate(msgspec.json.encode(request) if request is not None else b"")

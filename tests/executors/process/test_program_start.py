@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.process import boot_clock, program_start, shim_client
+from executors.process import boot_clock, oom_kills, program_start, shim_client
 from executors.process import control as process_control
 from executors.process.shim_client import ShimJobSpec
 from tests.executors.process.kept_shims import BOOT, Keep, wait_for_shim
@@ -96,9 +96,23 @@ def test_programs_and_a_restarted_node_get_the_original_open_file_limit(
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_program_does_not_inherit_the_nodes_oom_protection(tmp_path: Path) -> None:
-    score = tmp_path / "oom_score_adj"
-    for before, after in (("-500\n", "0"), ("0\n", "0\n"), ("300\n", "300\n")):
-        score.write_text(before)
-        program_start.clear_oom_protection(str(score))
-        assert score.read_text() == after
+@pytest.mark.parametrize(("node_score", "program_score"), [(-1000, 0), (-500, 0), (0, 500), (200, 700), (900, 1000)])
+def test_a_program_has_a_higher_oom_score_and_no_protection(
+    tmp_path: Path, node_score: int, program_score: int
+) -> None:
+    score_file = tmp_path / "oom_score_adj"
+    score_file.write_text(f"{node_score}\n")
+    oom_kills.raise_oom_score(str(tmp_path))
+    assert int(score_file.read_text()) == program_score
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has OOM scores")
+def test_jobs_and_result_commands_get_the_higher_oom_score(keep: Keep) -> None:
+    script = "print(open('/proc/self/oom_score_adj').read())"
+    lowest_score = min(int(Path("/proc/self/oom_score_adj").read_text()) + 500, 1000)
+    kept = keep(script)
+    kept.ended()
+    assert int((kept.folder / "stdout.log").read_text()) >= lowest_score
+    assert (
+        int(process_control.run_result_command(kept.folder, (sys.executable, "-c", script), 10.0, 99)) >= lowest_score
+    )
