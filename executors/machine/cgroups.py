@@ -10,6 +10,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from executors.process.memory_samples import measure_cgroup_usages
+from executors.process.oom_kills import list_memory_cgroups
+
 MOUNT = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
 
@@ -22,7 +25,14 @@ def count_usable_cores() -> int:
 
 def compute_usable_memory_bytes(machine_bytes: int) -> int:
     """Return the bytes of memory that this process may use on a machine that has `machine_bytes` in total."""
-    return min([machine_bytes, *_read_memory_limits()])
+    usages = measure_cgroup_usages(list_memory_cgroups(), machine_bytes)
+    return min([machine_bytes, *(limit_bytes for _, limit_bytes in usages)])
+
+
+def compute_free_memory_bytes(machine_bytes: int, machine_free_bytes: int) -> int:
+    """Return the bytes that this process can allocate before the machine or one of its cgroups is full."""
+    usages = measure_cgroup_usages(list_memory_cgroups(), machine_bytes)
+    return min([machine_free_bytes, *(max(limit_bytes - used_bytes, 0) for used_bytes, limit_bytes in usages)])
 
 
 def _read_cpu_quotas() -> Iterator[float]:
@@ -33,15 +43,6 @@ def _read_cpu_quotas() -> Iterator[float]:
         period = period or _read_cgroup_file(folder / "cpu.cfs_period_us")
         if quota.isdecimal() and period.isdecimal() and int(period):
             yield int(quota) / int(period)
-
-
-def _read_memory_limits() -> Iterator[int]:
-    for folder in _list_cgroup_directories("memory"):
-        # Above memory.high, the kernel throttles the processes, and systemd-oomd may then kill them.
-        for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
-            limit = _read_cgroup_file(folder / name)
-            if limit.isdecimal() and int(limit):
-                yield int(limit)
 
 
 def _list_cgroup_directories(controller: str) -> Iterator[Path]:

@@ -112,7 +112,7 @@ class HostLoad(NamedTuple):
 
 def measure_machine_load() -> HostLoad:
     """Measure this machine's load. CPU utilization is averaged over the time since the previous call."""
-    return HostLoad(psutil.cpu_percent(), psutil.virtual_memory().available)
+    return HostLoad(psutil.cpu_percent(), read_free_memory_bytes())
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +150,12 @@ def read_host_facts(data_dir: Path) -> HostFacts:
 def read_usable_memory_bytes() -> int:
     """Return the bytes of memory that this process may use, taking container limits into account."""
     return cgroups.compute_usable_memory_bytes(psutil.virtual_memory().total)
+
+
+def read_free_memory_bytes() -> int:
+    """Return the part of the usable memory that is still available."""
+    memory = psutil.virtual_memory()
+    return cgroups.compute_free_memory_bytes(memory.total, memory.available)
 
 
 def list_cpu_cores_for_jobs(reserve: int) -> tuple[int, ...]:

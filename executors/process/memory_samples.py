@@ -24,6 +24,7 @@ SAMPLE_FILE = "memory.json"
 MACHINE_MEMORY = "/proc/meminfo"
 MACHINE_PRESSURE = "/proc/pressure/memory"
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
+CACHE_COUNTERS = ("active_file", "inactive_file", "slab_reclaimable")
 MIN_INTERVAL_S = 0.5
 #: Each sample overwrites the previous one in a single write of this size. Replacing the file would make ext4 flush it.
 SAMPLE_BYTES = 1024
@@ -73,14 +74,21 @@ class MemorySampler:
 
 
 def measure_fullest_limit(cgroups: list[str]) -> tuple[int, int]:
-    """Return the used and the allowed bytes of the cgroup, or the machine, that has the least memory left.
-
-    The page cache does not count as used, because the kernel reclaims it before it kills a process.
-    """
+    """Return the used and the allowed bytes of the cgroup, or the machine, that has the least memory left."""
     machine = oom_kills.read_counters(MACHINE_MEMORY)
     machine_bytes = machine.get("MemTotal", 0) * 1024
-    usages = [(machine_bytes - machine.get("MemAvailable", 0) * 1024, machine_bytes)]
+    machine_usage = (machine_bytes - machine.get("MemAvailable", 0) * 1024, machine_bytes)
+    return min([machine_usage, *measure_cgroup_usages(cgroups, machine_bytes)], key=lambda usage: usage[1] - usage[0])
+
+
+def measure_cgroup_usages(cgroups: list[str], machine_bytes: int) -> list[tuple[int, int]]:
+    """Return the used and the allowed bytes of each cgroup whose limit is below the memory of the machine.
+
+    The kernel's caches do not count as used, because the kernel reclaims them before it kills a process.
+    """
+    usages = []
     for folder in cgroups:
+        # Above memory.high, the kernel throttles the processes, and systemd-oomd may then kill them.
         limits = (_read_number(f"{folder}/memory.{name}") for name in ("max", "high", "limit_in_bytes"))
         limit_bytes = min((limit for limit in limits if limit), default=machine_bytes)
         if limit_bytes >= machine_bytes:
@@ -88,11 +96,9 @@ def measure_fullest_limit(cgroups: list[str]) -> tuple[int, int]:
         charged_bytes = _read_number(f"{folder}/memory.current") or _read_number(f"{folder}/memory.usage_in_bytes")
         counters = oom_kills.read_counters(f"{folder}/memory.stat")
         # Under cgroup v1, only the counters with the prefix include the descendants.
-        cache_bytes = sum(
-            counters.get(f"total_{name}", counters.get(name, 0)) for name in ("active_file", "inactive_file")
-        )
+        cache_bytes = sum(counters.get(f"total_{name}", counters.get(name, 0)) for name in CACHE_COUNTERS)
         usages.append((max(charged_bytes - cache_bytes, 0), limit_bytes))
-    return min(usages, key=lambda usage: usage[1] - usage[0])
+    return usages
 
 
 def read_stalled_percent(cgroups: list[str]) -> float:

@@ -9,6 +9,7 @@ from functools import partial
 
 import psutil
 
+from executors.machine.host import read_free_memory_bytes
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.monitoring.alerts import trends
 from ringrift_cluster.monitoring.alerts.rating_declines import (
@@ -125,7 +126,7 @@ class HistoryRecorder:
         node_prefix = f"node/{self._replica.status().node_id}"
         local_metrics = {
             f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
-            f"{node_prefix}/memory_free": psutil.virtual_memory().available,
+            f"{node_prefix}/memory_free": read_free_memory_bytes(),
         }
         counters = {get_counter_name_for_rate(name): value for name, value in current_totals.items()}
         return {**metrics, **counters, **build_champion_elo_metrics(champions), **local_metrics}

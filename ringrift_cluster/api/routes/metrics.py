@@ -20,7 +20,7 @@ from prometheus_client.registry import Collector
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
-from executors.machine.host import DiskSpace
+from executors.machine.host import DiskSpace, read_free_memory_bytes, read_usable_memory_bytes
 from executors.text import numbers
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.compression import build_compressible_response
@@ -243,12 +243,12 @@ def build_process_metric(name: str, value: float) -> Metric:
 
 def collect_machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
     """Yield resource metrics for this node's whole machine, including usage by other processes."""
-    memory, times = psutil.virtual_memory(), psutil.cpu_times()
+    times = psutil.cpu_times()
     yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
     busy_s = sum(getattr(times, part, 0.0) for part in _BUSY_CPU_FIELDS)
     yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", busy_s)
-    yield gauge("machine_memory_bytes", "Total memory of the machine", memory.total)
-    yield gauge("machine_memory_available_bytes", "Memory available to processes", memory.available)
+    yield gauge("machine_memory_bytes", "Memory of the machine, or the node's cgroup limit", read_usable_memory_bytes())
+    yield gauge("machine_memory_available_bytes", "Memory available to the node and its jobs", read_free_memory_bytes())
     yield gauge("machine_disk_bytes", "Size of the disk that holds this node's data directory", disk.total_bytes)
     yield gauge("machine_disk_free_bytes", "Free space on the disk that holds the data directory", disk.free_bytes)
     yield gauge(

@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 from executors.machine import cgroups, host
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.process import oom_kills
+from ringrift_cluster.api.routes.metrics import collect_machine_metrics
 
 GIB = 1 << 30
 
@@ -15,6 +18,8 @@ def groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Create an empty cgroup tree on a machine with 64 cores."""
     monkeypatch.setattr(cgroups, "MOUNT", tmp_path / "fs")
     monkeypatch.setattr(cgroups, "MEMBERSHIP", tmp_path / "membership")
+    monkeypatch.setattr(oom_kills, "CGROUP_MOUNT", str(cgroups.MOUNT))
+    monkeypatch.setattr(oom_kills, "CGROUP_MEMBERSHIP", str(cgroups.MEMBERSHIP))
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)), raising=False)
     return tmp_path
 
@@ -99,3 +104,31 @@ def test_hybrid_mount_has_its_limits_in_version_1(groups: Path) -> None:
     have(groups, "4:memory:/box\n0::/box", memory__box__memory_dot_limit_in_bytes=str(6 * GIB))
     (groups / "fs/unified/box").mkdir(parents=True)
     assert seen() == (64, 6)
+
+
+@pytest.mark.parametrize(
+    ("unit_gib", "slice_gib", "machine_free_gib", "free_gib"),
+    [(5, 5, 200, 5), (5, 15, 200, 1), (5, 5, 2, 2), (11, 11, 200, 0)],
+    ids=["unit", "fuller-ancestor", "full-machine", "above-throttling-limit"],
+)
+def test_free_memory_is_the_least_that_any_limit_leaves(
+    groups: Path, unit_gib: int, slice_gib: int, machine_free_gib: int, free_gib: int
+) -> None:
+    have(
+        groups,
+        "0::/slice/unit",
+        slice__memory_dot_max=str(16 * GIB),
+        slice__memory_dot_current=str(slice_gib * GIB),
+        slice__unit__memory_dot_high=str(8 * GIB),
+        slice__unit__memory_dot_current=str(unit_gib * GIB),
+        slice__unit__memory_dot_stat=f"inactive_file {GIB}\nslab_reclaimable {GIB}\nshmem {GIB}",
+    )
+    assert cgroups.compute_free_memory_bytes(256 * GIB, machine_free_gib * GIB) == free_gib * GIB
+
+
+def test_the_load_and_the_metrics_refer_to_the_limit(groups: Path) -> None:
+    have(groups, "0::/", memory_dot_max="9000", memory_dot_current="5000")
+    families = collect_machine_metrics(host.DiskSpace(1, 2), FreeSpaceThreshold(0, 0))
+    metrics = {family.name: family.samples[0].value for family in families}
+    assert metrics["ringrift_machine_memory_bytes"] == host.read_host_facts(groups).ram_bytes == 9000
+    assert metrics["ringrift_machine_memory_available_bytes"] == host.measure_machine_load().ram_free_bytes == 4000
