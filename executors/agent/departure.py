@@ -84,6 +84,7 @@ class NodeShutdownCoordinator:
         self._limits = limits
         self._saved_while_leaving = False
         self._is_handing_over = False
+        self._is_notice_final = False
         #: Files that another node has accepted during the handover, even if the cluster state does not show it yet.
         self._uploaded: set[str] = set()
         #: Whether a handover has reported every job, uploaded every file and left the cluster.
@@ -108,7 +109,7 @@ class NodeShutdownCoordinator:
         resources, notice = self._resources, self._resources.options.notice
         while notice.has_configured_notice_source:
             notice_text = await notice.poll()
-            if self._is_handing_over:
+            if self._is_notice_final:
                 break
             if notice_text != self._runtime.preemption_notice:
                 log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
@@ -121,6 +122,11 @@ class NodeShutdownCoordinator:
                 self._storage.replicate_now()
             await asyncio.sleep(resources.options.notice_every_s)
         await asyncio.Event().wait()
+
+    def set_final_notice(self, notice: str) -> None:
+        """Record that the machine is about to stop. A notice source that knows nothing of this cannot withdraw it."""
+        self._runtime.preemption_notice = self._runtime.preemption_notice or notice
+        self._is_notice_final = True
 
     async def is_being_preempted(self) -> bool:
         """Return whether the machine is being preempted. Poll again: some providers give notice only at shutdown."""
@@ -141,12 +147,15 @@ class NodeShutdownCoordinator:
     async def stop_jobs(self, *, leave: bool) -> None:
         """Stop the jobs with their full grace period. With `leave`, also leave unless a last copy is here."""
         resources, runners = self._resources, self._runners
+        work_ids = {runner.job.work for runner in runners.values()}
         is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
         runners.stop_all_jobs("the node is stopping")
         grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
         await self._wait_for_jobs_to_end(grace_s + resources.options.margin_s + 5.0)
         if self._runtime.preemption_notice or self._saved_while_leaving:
-            await self._storage.replicate_now_and_wait(EVACUATION_TIMEOUT_S)
+            await asyncio.gather(
+                self._storage.replicate_now_and_wait(EVACUATION_TIMEOUT_S), self._upload_files_of_items(work_ids)
+            )
         if leave and is_connected and not runners.tasks:
             with contextlib.suppress(TimeoutError, ReplicaError):
                 async with self._resources.clock.timeout(ACK_TIMEOUT_S):
@@ -161,7 +170,7 @@ class NodeShutdownCoordinator:
         start_s = clock.monotonic_s()
         self._is_handing_over = True
         # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
-        self._runtime.preemption_notice = self._runtime.preemption_notice or STOPPING
+        self.set_final_notice(STOPPING)
         await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
         runners.stop_all_jobs("the node is leaving the cluster")
         await self._wait_for_jobs_to_end(start_s + within_s * JOBS_BY - clock.monotonic_s())
@@ -212,6 +221,16 @@ class NodeShutdownCoordinator:
         rows = await self._resources.replica.read_linearizable(query)
         pending = (row for row in rows if row.digest not in self._uploaded)
         return sorted(pending, key=lambda row: (last_copies.replication_priority_of_kind(row.kind), -row.created_at_ms))
+
+    async def _upload_files_of_items(self, work_ids: set[str]) -> None:
+        """Upload the files that stopped items need and that replication leaves here, because this is a storage node."""
+        if not work_ids:
+            return
+        query = partial(last_copies.list_files_stranded_on_storage_node, node=self._resources.peer, work_ids=work_ids)
+        with contextlib.suppress(TimeoutError, ReplicaError):
+            async with self._resources.clock.timeout(EVACUATION_TIMEOUT_S):
+                for row in await self._resources.replica.read_linearizable(query):
+                    await self._try_upload_file(row)
 
     async def _upload_unreplicated_files(self) -> None:
         """Upload files until every job is reported and no file exists only on this node."""

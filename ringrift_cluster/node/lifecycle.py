@@ -16,6 +16,7 @@ from contextlib import contextmanager
 
 import httpx
 
+from executors.machine.systemd import is_machine_shutting_down
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
@@ -24,6 +25,7 @@ from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_initial_voter_urls
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
+from statemachine.schema.peers import PREEMPTED
 
 log = logging.getLogger("ringrift.node")
 
@@ -58,8 +60,8 @@ class NodeShutdown:
         self._stop_jobs = stop_jobs
         self._begun = asyncio.Event()
         self._signalled = False
-        #: Whether SIGUSR1 has announced that the machine is being preempted.
-        self.has_notice = False
+        #: Why the jobs cannot outlive the node: the machine is being preempted or shuts down. Empty otherwise.
+        self.notice = ""
         self.request = ShutdownRequest(reason="", stop_jobs=stop_jobs)
         self.exit_code = 0
         #: True if a thread is blocked on the disk, in which case Python would wait for it indefinitely at exit.
@@ -126,15 +128,22 @@ class NodeShutdown:
         SIGUSR1 is a preemption notice, so it always stops the jobs. Only SIGINT interrupts a handover, because
         schedulers send SIGTERM after their notice, and may send it both to the node and to a parent that forwards it.
         """
-        if self._signalled and number != signal.SIGINT and (self.deadline_s is not None or self.has_notice):
+        if self._signalled and number != signal.SIGINT and (self.deadline_s is not None or self.notice):
             return
-        self.has_notice |= number == signal.SIGUSR1
+        if number == signal.SIGUSR1:
+            self.notice = f"{PREEMPTED}: SIGUSR1"
         if self._signalled and number != signal.SIGUSR1:
             log.error("event=node_cut_short signal=%d", number)
             os._exit(128 + number)
         self._signalled = True
         self.next_role = None
-        self.begin(ShutdownRequest(signal.Signals(number).name, self._stop_jobs or self.has_notice))
+        self.begin(ShutdownRequest(signal.Signals(number).name, self._stop_jobs or bool(self.notice)))
+
+    async def detect_machine_shutdown(self) -> None:
+        """Set `notice` if a signal came from a shutdown of the machine. A handover stops the jobs in any case."""
+        if self._signalled and not self.notice and self.deadline_s is None and await is_machine_shutting_down():
+            self.notice = "the machine is shutting down"
+            log.warning("event=notice detail=%s", self.notice)
 
     def change_role(self, role: NodeRole, reason: str) -> None:
         """Stop the node so that it starts again in another role."""

@@ -40,7 +40,6 @@ from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
-from statemachine.schema.peers import PREEMPTED
 from statemachine.types import Beat
 
 log = logging.getLogger("ringrift.executor")
@@ -110,10 +109,10 @@ class LocalAgent:
         """Return whether the provider is reclaiming this machine, which would kill its jobs."""
         return self.agent is not None and await self.agent.departure.is_being_preempted()
 
-    def set_preemption_notice(self, source: str) -> None:
-        """Treat the machine as being preempted."""
-        if self.agent is not None and not self.agent.runtime.preemption_notice:
-            self.agent.runtime.preemption_notice = f"{PREEMPTED}: {source}"
+    def set_final_notice(self, notice: str) -> None:
+        """Treat the machine as about to stop, as if it were being preempted."""
+        if self.agent is not None:
+            self.agent.departure.set_final_notice(notice)
 
     def count_unfinished_and_started_jobs(self) -> tuple[int, int]:
         """Return the number of unfinished jobs and the number of jobs that the current agent has started."""

@@ -284,7 +284,9 @@ class Node:
             for part in assembly.components:
                 part.start(assembly.tasks)
             request = await self.shutdown.wait()
-            log.info("event=node_leaving reason=%s stop_jobs=%s", request.reason, request.stop_jobs)
+            await self.shutdown.detect_machine_shutdown()
+            stops_jobs = request.stop_jobs or bool(self.shutdown.notice)
+            log.info("event=node_leaving reason=%s stop_jobs=%s", request.reason, stops_jobs)
             for part in reversed(assembly.components):
                 await part.stop(request)
 

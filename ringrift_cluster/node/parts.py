@@ -252,9 +252,9 @@ class AgentComponent(SupervisedTask):
             if not await self._agent.hand_over_and_leave_cluster(shutdown.deadline_s - time.monotonic()):
                 shutdown.exit_code = shutdown.exit_code or EXIT_RESTART
             return
-        if shutdown.has_notice:
-            self._agent.set_preemption_notice("SIGUSR1")
-        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs
+        if shutdown.notice:
+            self._agent.set_final_notice(shutdown.notice)
+        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs or bool(shutdown.notice)
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.count_running_jobs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):

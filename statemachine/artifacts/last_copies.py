@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from zlib import crc32
 
 from msgspec import Struct
 
-from statemachine.artifacts.durability import Durability, is_permanent_node
+from statemachine.artifacts.durability import Durability, is_permanent_node, storage_nodes
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.work import OPEN_WORK
 from statemachine.state import State
+from statemachine.work.checkpoints import list_digests_to_restore
 
 #: Time allowed for a node to copy its files before an alert is raised or games are discarded to stay within budget.
 COPY_MS = 600_000
@@ -54,6 +56,18 @@ def find_last_copy_digests(state: State, node: str) -> set[str]:
     durability = Durability(state)
     heirs = {peer.peer for peer in _list_heirs(state, durability, node)}
     return durability.find_files_lacking_copies(held, heirs | durability.object_stores, 1)
+
+
+def list_files_stranded_on_storage_node(state: State, node: str, work_ids: Iterable[str]) -> list[Artifact]:
+    """Return the files that a stopping storage node must upload for these items to continue, checkpoints first."""
+    has_target = any(peer.peer != node for peer in list_permanent_nodes_to_upload_to(state, digest=""))
+    if node not in storage_nodes(state) or not has_target:
+        return []
+    items = [item for item in map(state.work.get, sorted(work_ids)) if item is not None and item.status in OPEN_WORK]
+    digests = [digest for item in items for digest in list_digests_to_restore(state, item)[:1]]
+    digests += [digest for item in items for digest in item.reads]
+    last_copy_digests = find_last_copy_digests(state, node)
+    return [state.artifacts[digest] for digest in dict.fromkeys(digests) if digest in last_copy_digests]
 
 
 def _list_heirs(state: State, durability: Durability, node: str) -> list[Peer]:

@@ -1,8 +1,9 @@
 """Fake systemd commands that manage one user's services and record their calls.
 
 Marker files in their directory describe the machine: `lingering` (lingering is enabled), `may-linger` (logind lets the
-user enable lingering), `kills` (user processes are killed at logout), `no-user` (there is no user instance of systemd)
-and `journal` (the journal is readable).
+user enable lingering), `kills` (user processes are killed at logout), `no-user` (there is no user instance of systemd),
+`journal` (the journal is readable), `stopping` and `user-stopping` (the system or the user's instance shuts down), and
+`no-bus` (the system instance is unreachable). The file `stop-timeout` holds the timeout of the user's instance.
 """
 
 from __future__ import annotations
@@ -15,7 +16,14 @@ echo "systemctl $*" >>"$state/calls"
 if [ "$1" = --user ]; then
     [ ! -e "$state/no-user" ] || exit 1
     shift
+    scope=user-
+elif [ -e "$state/no-bus" ]; then
+    exit 1
 fi
+case "$*" in
+is-system-running) if [ -e "$state/${scope}stopping" ]; then echo stopping; exit 1; else echo running; exit; fi ;;
+*TimeoutStopUSec*) exec cat "$state/stop-timeout" ;;
+esac
 for unit; do :; done
 pid() { cat "$state/$unit.pid" 2>/dev/null || echo 0; }
 lives() { [ "$(pid)" != 0 ] && kill -0 "$(pid)" 2>/dev/null; }

@@ -14,6 +14,7 @@ from statemachine.artifacts.replication import PlannedCopy
 async def upload_to_durable_node(store: NodeStore, replica: ReplicaClient, digest: str) -> None:
     """Upload a registered file to the first node that accepts it. Raises UploadFailed, ReplicaError and OSError."""
     targets = await replica.read(partial(last_copies.list_permanent_nodes_to_upload_to, digest=digest))
+    targets = [peer for peer in targets if peer.peer != store.peer]
     targets.sort(key=lambda peer: store.transfers.backoff.remaining_backoff_s(peer.peer) > 0)
     errors = []
     with store.blobs.pin_files([digest]):

@@ -25,7 +25,7 @@ from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.node.doctor import disk, gpus, jobs
+from ringrift_cluster.node.doctor import disk, gpus, jobs, service
 from ringrift_cluster.node.doctor.certificate import check_certificate
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
 from ringrift_cluster.node.doctor.shared_memory import check_shared_memory
@@ -82,6 +82,8 @@ class NodeDiagnosticsRunner:
             *await asyncio.to_thread(_check_disk_space_and_file_system, self._config, self._config.data_dir, is_voter),
             *check_certificate(self._tls, dt.datetime.now(dt.UTC)),
             *await check_network(self._http, self._list_other_voter_addresses(is_voter)),
+            await asyncio.to_thread(service.check_home_directory),
+            await service.check_graceful_shutdown(),
         ]
 
     def _list_other_voter_addresses(self, is_voter: bool) -> list[VoterAddress]:

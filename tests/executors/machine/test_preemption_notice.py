@@ -371,3 +371,19 @@ async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Pa
         await wait_until_async(lambda: one.agent.runtime.preemption_notice)
         await one.crash()
         await asyncio.wait_for(one.agent.stop(stop_jobs=True), 60)
+
+
+async def test_a_silent_source_does_not_withdraw_the_notice_of_a_shutdown(tmp_path: Path) -> None:
+    polled = asyncio.Event()
+
+    class SilentSource(PreemptionNoticePoller):
+        async def poll(self) -> str:
+            polled.set()
+            return ""
+
+    options = replace(OPTIONS, notice=SilentSource(tmp_path / "terminate"), notice_every_s=0.01)
+    async with run_agent_node(tmp_path / "n1", options=options) as node:
+        node.agent.departure.set_final_notice("shutdown")
+        polled.clear()
+        await polled.wait()
+        assert node.agent.runtime.preemption_notice == "shutdown"

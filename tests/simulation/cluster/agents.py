@@ -9,6 +9,7 @@ from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY
 from executors.results.killed_shims import classify_killed_shim
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
+from statemachine.artifacts.durability import storage_nodes
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob
@@ -16,6 +17,7 @@ from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, 
 from statemachine.commands.tokens import RedeemToken
 from statemachine.errors import Done
 from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS
+from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
 from statemachine.types import Beat, JobProgress
@@ -79,18 +81,39 @@ class Agents:
 
     def hand_over(self, machine: Machine) -> None:
         """Stop a node's jobs, upload its last copies and leave, as an ephemeral node does on SIGTERM."""
+        if self._stop_all_jobs(machine):
+            self._upload_files(machine, last_copies.last_copies_on_node(self._world.state, machine.name))
+            self._cluster.apply(LeavePeer(machine.name, machine.incarnation, "handover"))
+
+    def shut_down_machine(self, machine: Machine) -> None:
+        """Stop a permanent node's jobs and upload their files. The node leaves unless it keeps a last copy."""
+        work_ids = [job.work for job in self._list_live_jobs(machine)]
+        if not self._stop_all_jobs(machine):
+            return
+        state, name = self._world.state, machine.name
+        if name in storage_nodes(state):
+            self._upload_files(machine, last_copies.list_files_stranded_on_storage_node(state, name, work_ids))
+        else:
+            self._upload_files(machine, last_copies.last_copies_on_node(state, name))
+        if not self._list_live_jobs(machine) and not last_copies.last_copies_on_node(state, name):
+            self._cluster.apply(LeavePeer(name, machine.incarnation, "shutdown"))
+
+    def _stop_all_jobs(self, machine: Machine) -> bool:
+        """Stop and report the jobs of a node. Return False if the node cannot reach the cluster."""
         is_member = machine.name in self._world.state.peers and self._has_valid_token(machine)
         if not is_member or not machine.is_reachable:
-            return
+            return False
         for job in self._list_live_jobs(machine):
             if job.job in machine.disk.results:
                 self._upload_and_report_result(machine, job)
             else:
                 self._stop_job(machine, job)
-        for artifact in last_copies.last_copies_on_node(self._world.state, machine.name):
+        return True
+
+    def _upload_files(self, machine: Machine, artifacts: list[Artifact]) -> None:
+        for artifact in artifacts:
             if artifact.digest in machine.disk.files:
                 self._storage.upload_to_durable_node(machine, artifact.digest)
-        self._cluster.apply(LeavePeer(machine.name, machine.incarnation, "handover"))
 
     # --- Membership ---------------------------------------------------------------------------------
 

@@ -38,6 +38,7 @@ class Faults:
         self._faults = (
             (self._start_pod, 20),
             (self._switch_off_machine, 70),
+            (self._shut_down_machine, 180),
             (self._lose_disk, 500),
             (self._interrupt_upload, 15),
             (self._reclaim_rented_machine, 200),
@@ -111,6 +112,12 @@ class Faults:
 
     def _switch_off_machine(self) -> None:
         if machine := self._choose_follower():
+            self._start_outage(machine)
+
+    def _shut_down_machine(self) -> None:
+        if machine := self._choose_follower():
+            self._world.record_event("shutdown", machine.name)
+            self._agents.shut_down_machine(machine)
             self._start_outage(machine)
 
     def _start_outage(self, machine: Machine) -> None:

@@ -55,7 +55,8 @@ class Storage:
         return False
 
     def upload_to_durable_node(self, source: Machine, digest: str) -> bool:
-        return self.upload(source, digest, last_copies.list_permanent_nodes_to_upload_to(self._world.state, digest))
+        targets = last_copies.list_permanent_nodes_to_upload_to(self._world.state, digest)
+        return self.upload(source, digest, [peer for peer in targets if peer.peer != source.name])
 
     def run_services(self, machines: Sequence[Machine]) -> None:
         """Run the storage tasks that are due on the nodes that are connected to the cluster."""

@@ -12,11 +12,24 @@ from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact, ReportCorruptCopy
+from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.peers import DrainPeer, LeavePeer
+from statemachine.commands.work import CancelWork
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PREEMPTED
 from statemachine.settings import Artifacts, Machine, Rental, Rentals, Rented
-from tests.support.state_machine import CONFIG, StateMachineCluster, change_setting, digest_of, given, join_node
+from statemachine.types import Input
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    change_setting,
+    digest_of,
+    given,
+    join_node,
+    start_job,
+)
 
 X = digest_of("x")
 STORAGE = ("storage",)
@@ -182,3 +195,26 @@ def test_the_alert_counts_all_last_copies_although_it_reads_only_some(monkeypatc
     sampled_alert = alert(cluster, "last_copies")
     assert sampled_alert.headline == complete_alert.headline
     assert all(text in sampled_alert.sentence for text in ("50", X[:12]))
+
+
+def test_a_stopping_storage_node_uploads_only_the_last_copies_that_its_items_need():
+    def list_uploads() -> list[str]:
+        rows = last_copies.list_files_stranded_on_storage_node(cluster.state, "s", ["item", "removed"])
+        return [row.digest for row in rows]
+
+    cluster = given(
+        replace(join_node("s", labels=STORAGE), address="http://s"),
+        *(RegisterArtifact(digest, 1, "file", "", "s") for digest in (X, digest_of("unrelated"))),
+        add_work("item", "report", inputs=(Input("data", X),)),
+        assign_work("item", "s"),
+        start_job("item"),
+    )
+    job = cluster.job("item")
+    cluster.apply_steps(*(SaveCheckpoint(job.job, job.fence, digest_of(name), 1) for name in ("old", "new")))
+    assert list_uploads() == [], "no node can take the files"
+    cluster.apply_steps(replace(join_node("t", labels=STORAGE), address="http://t"))
+    assert list_uploads() == [digest_of("new"), X]
+    cluster.apply_steps(AddHolder(X, "t"))
+    assert list_uploads() == [digest_of("new")]
+    cluster.apply_steps(CancelWork("item"))
+    assert list_uploads() == []

@@ -1,0 +1,57 @@
+"""Checks what a running node's service gives its jobs: a home directory, and time to save at a shutdown."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+from executors.machine import systemd
+from ringrift_cluster.fleet.systemd_unit import UNIT_STOP_TIMEOUT_S
+from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+
+_SECONDS_BY_UNIT = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+
+
+def check_home_directory() -> DoctorCheck:
+    home = os.environ.get("HOME", "")
+    if os.access(home, os.W_OK | os.X_OK) and Path(home).is_dir():
+        return DoctorCheck("home", CheckStatus.OK, f"{home} is writable")
+    problem = f"the home directory {home} is missing or read-only" if home else "HOME is not set"
+    fix = (
+        "start the node with a writable directory in HOME; to renew a systemd unit, run `ringrift-node fleet update "
+        "--restart`, or install the output of `ringrift-node cluster examples ringrift-node.service`"
+    )
+    return DoctorCheck("home", CheckStatus.WARNING, f"{problem}, so jobs and builds cannot write their caches", fix)
+
+
+async def check_graceful_shutdown() -> DoctorCheck:
+    if "INVOCATION_ID" not in os.environ:
+        return DoctorCheck("shutdown", CheckStatus.SKIPPED, "the node is not a systemd service")
+    if systemd.is_under_user_manager():
+        return await _check_user_manager_timeout()
+    if await systemd.query_systemctl("is-system-running") in ("", "unknown", "offline"):
+        detail = "`systemctl is-system-running` fails, so the node cannot save its jobs when the machine shuts down"
+        return DoctorCheck("shutdown", CheckStatus.WARNING, detail, "install and start D-Bus (the package dbus)")
+    return DoctorCheck("shutdown", CheckStatus.OK, "the node can recognize a shutdown of the machine")
+
+
+async def _check_user_manager_timeout() -> DoctorCheck:
+    """The timeout of a user's instance of systemd limits the timeouts of its units. Ubuntu sets it to 5 seconds."""
+    unit = f"user@{os.getuid()}.service"
+    timeout = await systemd.query_systemctl("show", "--property=TimeoutStopUSec", "--value", unit)
+    if not timeout:
+        return DoctorCheck("shutdown", CheckStatus.SKIPPED, f"cannot read the stop timeout of {unit}")
+    detail = f"the stop timeout of {unit} is {timeout}"
+    parts = re.findall(r"([0-9.]+)([a-z]+)", timeout)
+    timeout_s = sum(float(amount) * _SECONDS_BY_UNIT.get(name, 0) for amount, name in parts)
+    if timeout == "infinity" or timeout_s >= UNIT_STOP_TIMEOUT_S:
+        return DoctorCheck("shutdown", CheckStatus.OK, detail)
+    # Drop-ins apply in alphabetical order, so the override.conf of `systemctl edit` loses to Ubuntu's timeout.conf.
+    directory = f"/etc/systemd/system/{unit}.d"
+    fix = (
+        f"run as root: mkdir -p {directory} && printf '[Service]\\nTimeoutStopSec={UNIT_STOP_TIMEOUT_S}\\n' "
+        f"> {directory}/zz-ringrift.conf && systemctl daemon-reload"
+    )
+    detail += f", but jobs can need {UNIT_STOP_TIMEOUT_S} s to save and upload checkpoints when the machine shuts down"
+    return DoctorCheck("shutdown", CheckStatus.WARNING, detail, fix)

@@ -1,0 +1,103 @@
+"""A node tells a shutdown of its machine from a restart of its service, and `doctor` warns about its service."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from executors.machine import systemd
+from ringrift_cluster.node.doctor import service
+from ringrift_cluster.node.lifecycle import NodeShutdown
+from tests.support.systemd import install_fake_systemd
+
+
+@pytest.fixture
+def fakes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Run the test as a system service, and return the directory of the fake systemd."""
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    monkeypatch.delenv("MANAGERPID", raising=False)
+    return install_fake_systemd(tmp_path)
+
+
+async def receive_sigterm() -> NodeShutdown:
+    shutdown = NodeShutdown(stop_jobs=False)
+    shutdown.on_signal(signal.SIGTERM)
+    await shutdown.detect_machine_shutdown()
+    return shutdown
+
+
+@pytest.mark.parametrize(
+    ("is_user_unit", "facts", "stops_jobs"),
+    [
+        (False, (), False),
+        (False, ("stopping",), True),
+        (False, ("user-stopping",), False),
+        (False, ("no-bus",), False),
+        (True, (), False),
+        (True, ("user-stopping", "no-bus"), True),
+        (True, ("stopping", "no-user"), True),
+    ],
+)
+async def test_jobs_stop_only_if_systemd_would_kill_them(fakes, monkeypatch, is_user_unit, facts, stops_jobs):
+    install_fake_systemd(fakes, *facts)
+    if is_user_unit:
+        monkeypatch.setenv("MANAGERPID", "7")
+    assert bool((await receive_sigterm()).notice) is stops_jobs
+
+
+async def test_a_second_sigterm_does_not_interrupt_the_departure(fakes, monkeypatch):
+    exit_codes = []
+    monkeypatch.setattr(os, "_exit", exit_codes.append)
+    (fakes / "stopping").touch()
+    (await receive_sigterm()).on_signal(signal.SIGTERM)
+    assert not exit_codes
+
+
+async def test_a_missing_or_hanging_systemctl_keeps_the_jobs(fakes, monkeypatch):
+    (fakes / "systemctl").write_text("#!/bin/sh\nexec sleep 600")
+    monkeypatch.setattr(systemd, "QUERY_TIMEOUT_S", 0)
+    assert not (await receive_sigterm()).notice
+    monkeypatch.setenv("PATH", str(fakes / "empty"))
+    monkeypatch.setattr(os, "defpath", str(fakes / "empty"))
+    assert not (await receive_sigterm()).notice
+
+
+@pytest.mark.parametrize(
+    ("timeout", "status"),
+    [
+        ("5s", "warning"),
+        ("500ms", "warning"),
+        ("1min 30s", "warning"),
+        ("2min", "ok"),
+        ("1h", "ok"),
+        ("infinity", "ok"),
+        ("", "skipped"),
+    ],
+)
+async def test_doctor_warns_about_a_short_timeout_of_the_user_manager(fakes, monkeypatch, timeout, status):
+    monkeypatch.setenv("MANAGERPID", "7")
+    (fakes / "stop-timeout").write_text(timeout)
+    assert (await service.check_graceful_shutdown()).status == status
+
+
+async def test_doctor_warns_if_a_service_cannot_ask_systemd(fakes, monkeypatch):
+    assert (await service.check_graceful_shutdown()).status == "ok"
+    (fakes / "no-bus").touch()
+    assert (await service.check_graceful_shutdown()).status == "warning"
+    monkeypatch.delenv("INVOCATION_ID")
+    assert (await service.check_graceful_shutdown()).status == "skipped"
+
+
+def test_doctor_warns_about_an_unusable_home_directory(fakes, monkeypatch):
+    for home, status in (
+        (fakes, "ok"),
+        (fakes / "missing", "warning"),
+        (fakes / "systemctl", "warning"),
+        ("", "warning"),
+    ):
+        monkeypatch.setenv("HOME", str(home))
+        assert service.check_home_directory().status == status
