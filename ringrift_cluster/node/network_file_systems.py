@@ -6,7 +6,7 @@ import logging
 from pathlib import Path
 
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.node.doctor.disk import MOVE_DATA_DIR_FIX, NETWORK_TYPES, find_mount
+from ringrift_cluster.node.doctor.disk import MOVE_DATA_DIR_FIX, describe_network_risk, find_mount
 from ringrift_cluster.raft.data_dir import DataDir
 
 log = logging.getLogger("ringrift.node")
@@ -22,9 +22,10 @@ def check_data_dir_mount(data_dir: Path, *, is_voter: bool) -> None:
         is_new_voter = is_voter and not DataDir(data_dir).journal_file.exists()
     except (OSError, RuntimeError):
         return  # Opening the data directory reports the cause.
-    if fs_type not in NETWORK_TYPES:
+    risk = describe_network_risk(fs_type)
+    if not risk:
         return
-    problem = f"the data directory {data_dir} is on a network file system ({fs_type}), where SQLite is not safe"
+    problem = f"the data directory {data_dir} ({fs_type}) is on {risk}"
     if is_new_voter and fs_type in REFUSED_TYPES:
         raise SettingsError(f"cannot start a voter: {problem}; {MOVE_DATA_DIR_FIX}")
     log.warning("event=data_dir_on_network detail=%s", f"{problem}; {MOVE_DATA_DIR_FIX}")

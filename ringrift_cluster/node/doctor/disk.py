@@ -36,6 +36,8 @@ NETWORK_TYPES = frozenset(
         "smbfs",
     }
 )
+#: FUSE file systems that are layers over local disks. Rootless containers have their root on fuse-overlayfs.
+_LOCAL_FUSE_TYPES = frozenset({"fuse.bindfs", "fuse.encfs", "fuse.fuse-overlayfs", "fuse.gocryptfs", "fuse.mergerfs"})
 MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
 #: A Python environment with only torch installed already has tens of thousands of files.
 MIN_FREE_INODES = 50_000
@@ -77,15 +79,27 @@ def find_mount(directory: Path) -> tuple[str, list[str]]:
     return (mount.fstype, mount.opts.split(",")) if mount else ("", [])
 
 
+def describe_network_risk(fs_type: str) -> str:
+    """Describe a type of file system that is or may be a network volume. Return an empty string for other types."""
+    if fs_type in NETWORK_TYPES:
+        return "a network file system, where SQLite is not safe"
+    if fs_type.partition(".")[0] == "fuse" and fs_type not in _LOCAL_FUSE_TYPES:
+        return (
+            "a FUSE file system, probably a network volume, where SQLite is not safe "
+            "and the reported free space may exceed your quota"
+        )
+    return ""
+
+
 def _check_mount_type_and_options(
     place: str, fs_type: str, options: list[str], *, is_voter: bool
 ) -> Iterable[DoctorCheck]:
     # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
     status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
-    if fs_type in NETWORK_TYPES:
-        yield DoctorCheck(
-            "filesystem", status, f"{place} is a network file system, where SQLite is not safe", MOVE_DATA_DIR_FIX
-        )
+    if risk := describe_network_risk(fs_type):
+        # An unknown FUSE file system may be local, so even a voter gets only a warning.
+        network_status = status if fs_type in NETWORK_TYPES else CheckStatus.WARNING
+        yield DoctorCheck("filesystem", network_status, f"{place} is {risk}", MOVE_DATA_DIR_FIX)
     if fs_type in MEMORY_TYPES:
         yield DoctorCheck(
             "filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE_DATA_DIR_FIX
