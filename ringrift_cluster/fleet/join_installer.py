@@ -82,6 +82,8 @@ def main(installer: Path, arguments: list[str]) -> None:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # PID 1 ignores it by default.
     environment = dict(os.environ)
     os.environ.pop("RINGRIFT_JOIN", None)  # pip and the build scripts of packages have no use for the secret.
+    # The node keeps these variables, because the programs of its jobs may need them.
+    search_variables = [name for name in ("PYTHONHOME", "PYTHONPATH") if os.environ.pop(name, "")]
     try:
         with zipfile.ZipFile(installer) as archive, contextlib.redirect_stdout(ProgressToStderrWriter()):
             files = {name: archive.read(name) for name in archive.namelist() if name.endswith(".whl")}
@@ -93,6 +95,11 @@ def main(installer: Path, arguments: list[str]) -> None:
         sys.exit(f"ringrift-node: the installation failed: {error}")
     finally:
         installer.unlink()
+    for name in search_variables:
+        sys.stderr.write(
+            f"ringrift-node: {name}={environment[name]} can replace the node's modules; "
+            f"if an import fails, set {name} to an empty value\n"
+        )
     os.execve(python, [python, "-P", "-m", "ringrift_cluster", "serve", *serve_options], environment)  # noqa: S606
 
 

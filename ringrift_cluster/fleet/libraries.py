@@ -10,6 +10,7 @@ command, which installs into the environment of its own interpreter:
 
 from __future__ import annotations
 
+import ast
 import hashlib
 import json
 import os
@@ -17,7 +18,8 @@ import re
 import shutil
 import sys
 import zipfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from importlib.metadata import Distribution
 from pathlib import Path
 from typing import Any
@@ -50,6 +52,18 @@ _CHECK_CUDA = (
     "import sys, torch; "
     "torch.cuda.is_available() or sys.exit(f'torch {torch.__version__} (CUDA {torch.version.cuda}) finds no GPU')"
 )
+#: Settings that an image makes for its own Python environment. All other settings stay in effect, such as indexes,
+#: proxies, certificates and directories of wheels.
+_IGNORED_VARIABLES = frozenset(
+    # These settings select the destination, or make the image's packages look installed.
+    {"PIP_PREFIX", "PIP_PYTHON", "PIP_ROOT", "PIP_TARGET", "PIP_USER", "PYTHONHOME", "PYTHONPATH"}
+    # These settings conflict with the tested versions.
+    | {"PIP_BUILD_CONSTRAINT", "PIP_CONSTRAINT", "PIP_EDITABLE", "PIP_GROUP", "PIP_REQUIRE_HASHES", "PIP_REQUIREMENT"}
+    | {"PIP_ABI", "PIP_IMPLEMENTATION", "PIP_PLATFORM", "PIP_PRE", "PIP_PYTHON_VERSION"}
+    # These settings omit packages, or replace the selected torch build.
+    | {"PIP_DRY_RUN", "PIP_NO_DEPENDENCIES", "PIP_NO_DEPS"}
+    | {"PIP_FORCE_REINSTALL", "PIP_IGNORE_INSTALLED", "PIP_UPGRADE"}
+)
 
 
 def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
@@ -61,6 +75,40 @@ def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
 
 def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
     return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
+
+
+def _remove_ignored_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in variables.items() if name.upper() not in _IGNORED_VARIABLES}
+
+
+def _build_pip_environment(python: str) -> dict[str, str]:
+    """Return the environment variables for pip, without the ignored settings.
+
+    pip cannot unset an option of a configuration file, so the other options become variables that replace the files.
+    """
+    # In a configuration file, these options would hide all or part of the listing.
+    overrides = dict.fromkeys(("PIP_GLOBAL", "PIP_QUIET", "PIP_SITE", "PIP_USER"), "0")
+    listing = run_command(python, "-m", "pip", "config", "list", env=_remove_ignored_variables(os.environ) | overrides)
+    variables = {}
+    for section in ("global", "install"):
+        for option, literal in re.findall(rf"(?m)^{section}\.([\w-]+)=(.+)$", listing):
+            if value := ast.literal_eval(literal):
+                variables[f"PIP_{option.upper().replace('-', '_')}"] = value
+    # pip treats an empty variable as unset.
+    variables |= {name: value for name, value in os.environ.items() if value or name not in variables}
+    return _remove_ignored_variables(variables) | {"PIP_CONFIG_FILE": os.devnull}
+
+
+@contextmanager
+def _replace_environment(variables: Mapping[str, str]) -> Iterator[None]:
+    original_variables = dict(os.environ)
+    try:
+        os.environ.clear()
+        os.environ.update(variables)
+        yield
+    finally:
+        os.environ.clear()
+        os.environ.update(original_variables)
 
 
 class VirtualEnvironment:
@@ -164,7 +212,7 @@ class VirtualEnvironment:
                 require_free_disk_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
                 return
         if old_cuda_packages:
-            run_command(self._python, "-m", "pip", "uninstall", "--yes", *old_cuda_packages)
+            self._run_pip("uninstall", "--yes", *old_cuda_packages)
 
     def verify_torch_can_use_gpus(self, build: TorchBuild) -> None:
         """Verify that torch can use the GPUs, if the machine has any."""
@@ -195,11 +243,15 @@ class VirtualEnvironment:
         if (self._path / "bin" / "pip").exists():
             return
         self._report("creating a virtual environment")
-        run_command(sys.executable, "-m", "venv", str(self._path))
+        run_command(sys.executable, "-m", "venv", str(self._path), env=_remove_ignored_variables(os.environ))
 
     def _pip_install(self, *arguments: str) -> None:
+        self._run_pip("install", "--progress-bar", "off", *arguments)
+
+    def _run_pip(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
-        run_streaming_output(*pip, "install", "--progress-bar", "off", *arguments, report=self._report)
+        with _replace_environment(_build_pip_environment(self._python)):
+            run_streaming_output(*pip, *arguments, report=self._report)
 
 
 def _main(arguments: list[str]) -> None:

@@ -34,6 +34,14 @@ INSTALLER = "py-rattler==0.30.0"
 DIRECTORY, UNFINISHED, COMPLETE = "python", "unfinished", "complete"
 #: Free space for the interpreter, the installer and the downloads.
 REQUIRED_BYTES = 500 * 10**6
+#: An image's variables or pip.conf may have these settings, which no command-line option cancels.
+_PIP_OVERRIDES = (
+    "PIP_CONSTRAINT=/dev/null",
+    "PIP_REQUIREMENT=/dev/null",
+    "PIP_DRY_RUN=0",
+    "PIP_REQUIRE_HASHES=0",
+    "PIP_REQUIRE_VIRTUALENV=0",
+)
 _INSTALL = """
 import asyncio, os, pathlib, sys
 scratch, prefix, version = sys.argv[1:]
@@ -98,16 +106,22 @@ def _is_interpreter_working(prefix: Path) -> bool:
     return True
 
 
+def _download_installer(files: Mapping[str, bytes], scratch: str) -> None:
+    pip = ["-m", "pip"]
+    # Debian and Ubuntu do not install pip with Python. A wheel of pip can be run without installing it.
+    if find_spec("pip") is None:
+        for filename, data in files.items():
+            Path(scratch, filename).write_bytes(data)
+            pip = [str(Path(scratch, filename, "pip"))]
+    options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
+    destination = ("--no-user", "--prefix=", "--root=/", "--target", scratch)
+    command = (sys.executable, "-E", *pip, "install", *options, *destination, INSTALLER)
+    run_streaming_output("env", *_PIP_OVERRIDES, *command)
+
+
 def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="download-", dir=prefix) as scratch:
-        pip = ["-m", "pip"]
-        # Debian and Ubuntu do not install pip with Python. A wheel of pip can be run without installing it.
-        if find_spec("pip") is None:
-            for filename, data in files.items():
-                Path(scratch, filename).write_bytes(data)
-                pip = [str(Path(scratch, filename, "pip"))]
-        options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
-        run_streaming_output(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
+        _download_installer(files, scratch)
         report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
         run_command(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
     run_command(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")

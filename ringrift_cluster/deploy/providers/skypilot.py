@@ -44,12 +44,13 @@ TYPES: dict[str, dict[str, Any]] = {
 WHEEL = Path("/opt/ringrift/ringrift_cluster-0.7.0-py3-none-any.whl")
 #: Setup script for new machines. SkyPilot's images have Python 3.10, so uv installs a newer version. ringrift-cluster
 #: then installs the tested versions of its dependencies, and the torch build that matches the GPU driver.
+#: pip runs in isolation, because the image's pip settings could send the wheel to another directory.
 SETUP = f"""
 set -e
 test -x ~/.local/bin/uv || curl -LsSf https://astral.sh/uv/install.sh | sh
 test -x ~/node/bin/pip || ~/.local/bin/uv venv --seed --python 3.11 ~/node
-~/node/bin/python -m pip install --no-deps ~/{WHEEL.name}
-~/node/bin/python -m ringrift_cluster.fleet.libraries install ~/{WHEEL.name} workloads
+PIP_CONFIG_FILE=/dev/null ~/node/bin/python -I -m pip --isolated install --no-index --no-deps ~/{WHEEL.name}
+~/node/bin/python -I -m ringrift_cluster.fleet.libraries install ~/{WHEEL.name} workloads
 """
 #: The URL at which each cloud provider announces that it is about to reclaim a spot instance.
 NOTICE_URLS = {

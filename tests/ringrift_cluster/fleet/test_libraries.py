@@ -115,6 +115,48 @@ def test_torch_follows_the_driver(
         install("570.148", "8.9")
 
 
+@pytest.mark.long("test-slow")
+@pytest.mark.parametrize("source", ["variables", "global", "install"])
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_pip_uses_only_the_package_sources_of_an_image(
+    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, is_offline: bool
+) -> None:
+    pypi, image_prefix, image_pins = tmp_path / "pypi", tmp_path / "image", tmp_path / "pins.txt"
+    installer = publish(pypi, *private_python.INSTALLER.split("=="), files={"rattler.py": ""})
+    image_pins.write_text("nvidia-ml-py==2\npy-rattler==0.1\n")
+    options = {
+        **dict.fromkeys(("constraint", "requirement"), str(image_pins)),
+        **dict.fromkeys(("target", "prefix", "root"), str(image_prefix)),
+        **dict.fromkeys(("user", "require-hashes", "require-virtualenv", "no-deps", "dry-run", "quiet"), "1"),
+    }
+    if is_offline:
+        options |= {"no-index": "1", "find-links": f"{installer.parent}\n  {pypi / 'nvidia-ml-py'}"}
+    else:
+        options["index-url"] = pypi.as_uri()
+    monkeypatch.setenv("PIP_INDEX_URL", "")
+    if source == "variables":
+        for option, value in options.items():
+            monkeypatch.setenv(f"PIP_{option.upper().replace('-', '_')}", value)
+    else:
+        lines = [f"[{source}]", *(f"{option} = {value}" for option, value in options.items())]
+        (tmp_path / "pip.conf").write_text("\n".join(lines))
+        monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
+    shutil.unpack_archive(publish(pypi, "nvidia-ml-py", "1"), tmp_path / "image-packages", "zip")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "image-packages"))
+    monkeypatch.setenv("PYTHONHOME", str(image_prefix))
+    original_variables = dict(os.environ)
+    lend_pip(tmp_path / "env")
+
+    VirtualEnvironment(tmp_path / "env", None).install(release, "")
+    private_python._download_installer({}, str(tmp_path / "scratch"))
+
+    installed = {path.stem for path in tmp_path.glob("env/lib/*/site-packages/*.dist-info")}
+    assert installed == {"release-1", "nvidia_ml_py-1"}
+    assert (tmp_path / "scratch" / "rattler.py").exists()
+    assert not image_prefix.exists()
+    assert os.environ == original_variables
+
+
 @pytest.mark.usefixtures("release")
 def test_the_repair_command_replaces_torch_from_its_index_and_the_dependencies_from_pypi(tmp_path: Path) -> None:
     environment = tmp_path / "my env"
