@@ -19,12 +19,14 @@ _MODULES = (
     "executors/machine/torch_builds.py",
     *(f"executors/storage/{name}.py" for name in ("durable_files", "paced_writes", "publishing")),
     "ringrift_cluster/fleet/installation_damage.py",
+    "ringrift_cluster/fleet/systemd_unit.py",
     *(f"ringrift_cluster/fleet/{name}.py" for name in ("libraries", "node_service", "on_machine", "private_python")),
 )
 _PACKAGES = ("executors", "executors/machine", "executors/storage", "ringrift_cluster", "ringrift_cluster/fleet")
 #: The program in the line. It must run on Python 3.7, and is compact because providers limit the size of start scripts.
 _DOWNLOAD = """\
-import base64,http.client as h,json,os,ssl,sys,tempfile,time,zlib
+import base64,http.client as h,json,os,signal,ssl,sys,tempfile,time,zlib
+signal.signal(15,lambda*_:sys.exit(143))
 try:v=json.loads(zlib.decompress(base64.urlsafe_b64decode(os.environ["RINGRIFT_JOIN"][4:]+"==")))
 except Exception:sys.exit("ringrift-node: RINGRIFT_JOIN is missing or damaged; copy the line again")
 tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT);tls.load_verify_locations(cadata=v["ca"])
@@ -45,17 +47,28 @@ else:sys.exit("ringrift-node: no voter provided the installer")
 with tempfile.NamedTemporaryFile(suffix=".pyz",delete=False)as f:f.write(d)
 os.execv(sys.executable,[sys.executable,"-I",f.name]+sys.argv[1:])
 """
+#: Both programs handle SIGTERM, because the first process of a container ignores a signal that has no handler.
 _SHELL = (
+    'trap "exit 143" TERM; '
     "command -v python3 >/dev/null || { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y python3; };"
     ' exec python3 -I -c "$0" "$@"'
 )
 
 
+def format_join_start_command(arguments: Sequence[str]) -> str:
+    """Return the line without its variables, which a container platform can split into words and run without a shell.
+
+    The command must not set the join value with `env`: an init process, as with `docker run --init`, keeps the start
+    command in its arguments for the lifetime of the container.
+    """
+    escaped = _DOWNLOAD.replace("\n", "\\n")
+    return shlex.join(["sh", "-c", _SHELL, f'exec("""{escaped}""")', *arguments])
+
+
 def format_join_shell_command(variables: Mapping[str, str], arguments: Sequence[str]) -> str:
     """Return a shell line that installs and starts a node. The variables reach it only through the environment."""
-    escaped = _DOWNLOAD.replace("\n", "\\n")
     assignments = (f"{name}={shlex.quote(value)}" for name, value in variables.items())
-    return " ".join([*assignments, shlex.join(["sh", "-c", _SHELL, f'exec("""{escaped}""")', *arguments])])
+    return " ".join([*assignments, format_join_start_command(arguments)])
 
 
 @cache

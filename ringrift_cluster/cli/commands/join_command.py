@@ -19,7 +19,7 @@ from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.fleet.join_line import format_join_shell_command
+from ringrift_cluster.fleet.join_line import format_join_shell_command, format_join_start_command
 from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.security.join_value import LABELS_VARIABLE, VARIABLE, JoinValue
 from ringrift_cluster.security.trust import extract_certificates
@@ -33,6 +33,9 @@ class JoinCommand(msgspec.Struct, frozen=True):
     name: str
     value: str
     line: str
+    #: The two parts of the line, for a container platform that runs its start command without a shell.
+    variables: dict[str, str]
+    start_command: str
 
 
 def print_join_command(
@@ -44,6 +47,9 @@ def print_join_command(
     name: Annotated[str, Option(help="Name of the join token. Default: a generated name.")] = "",
     env: Annotated[
         bool, Option("--env", help="Print only the variables, for an image that contains the node.")
+    ] = False,
+    start_command: Annotated[
+        bool, Option("--start-command", help="Print a container's variables, and then a command that needs no shell.")
     ] = False,
 ) -> None:
     """Print a command that joins a container or VM to the cluster.
@@ -59,6 +65,8 @@ def print_join_command(
         raise fail(f"--expires {expires} is out of range; use a duration from 1s to 365d.", EXIT_USAGE)
     if extra and (env or not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra)):
         raise fail(f"invalid --extra {extra!r}; use a list such as workloads,s3, and do not use --env.", EXIT_USAGE)
+    if env and start_command:
+        raise fail("--env cannot be combined with --start-command, which prints the variables too.", EXIT_USAGE)
     try:
         label_list = load_node_settings({"labels": labels}).labels
     except SettingsError as error:
@@ -81,11 +89,17 @@ def print_join_command(
     token = call.client.token_create(request)
     value = JoinValue({node: url.netloc for node, url in urls.items()}, ca, token.secret).encode()
     variables = {VARIABLE: value} | ({LABELS_VARIABLE: ",".join(label_list)} if label_list else {})
-    line = format_join_shell_command(variables, ["--extra", extra] if extra else [])
+    arguments = ["--extra", extra] if extra else []
+    line = format_join_shell_command(variables, arguments)
+    command = format_join_start_command(arguments)
     if call.as_json:
-        call.emit(JoinCommand(token.name, value, line), lambda _: ())
+        call.emit(JoinCommand(token.name, value, line, variables, command), lambda _: ())
         return
-    click.echo("\n".join(f"{variable}={text}" for variable, text in variables.items()) if env else line)
+    assignments = "\n".join(f"{variable}={text}" for variable, text in variables.items())
+    if start_command:
+        click.echo(f"{assignments}\n\n{command}")
+    else:
+        click.echo(assignments if env else line)
     print_text(
         f"This secret expires in {format_readable_duration(lifetime_s * 1000)}. To revoke it and its nodes, run"
         f" `ringrift-node cluster tokens revoke {token.name} --nodes`.",

@@ -1,9 +1,10 @@
-"""The line that `join-command` prints, against a voter with TLS. One test installs packages with pip."""
+"""The line that `join-command` prints, against a voter with TLS. Two tests install packages with pip."""
 
 from __future__ import annotations
 
 import json
 import os
+import shlex
 import ssl
 import subprocess
 import sys
@@ -82,10 +83,59 @@ def test_the_line_installs_the_release_and_starts_a_follower_that_can_be_revoked
     assert not list(tmp_path.glob("*.pyz"))
 
 
+def test_two_containers_run_the_start_command_with_pip_variables_and_one_volume(voter: NodeProcess, tmp_path: Path):
+    *assignments, _, command = cli(voter, "nodes", "join-command", "--start-command", "--labels", "pod").splitlines()
+    variables = dict(assignment.split("=", 1) for assignment in assignments)
+    assert variables["RINGRIFT_JOIN"] not in command
+    volume, log_path = tmp_path / "workspace", tmp_path / "log"
+    volume.mkdir()
+    (tmp_path / "pins.txt").write_text("msgspec==0.1.0\n")
+    variables |= {
+        "TMPDIR": str(volume),
+        "PATH": f"{Path(sys.executable).resolve().parent}:{os.environ['PATH']}",
+        "PIP_CONSTRAINT": str(tmp_path / "pins.txt"),
+        "PIP_TARGET": str(tmp_path / "image"),
+        "PIP_REQUIRE_HASHES": "1",
+        "PIP_USER": "1",
+    }
+    containers = []
+
+    def list_live_nodes() -> list[str]:
+        peers = voter.get("/peers")["peers"]
+        return [peer["peer"] for peer in peers if peer["facts"].get("labels") == ["pod"] and peer["status"] == "alive"]
+
+    def have_both_joined() -> bool:
+        assert [container.poll() for container in containers] == [None, None], log_path.read_text()
+        return len(list_live_nodes()) == 2
+
+    try:
+        for disk in ("disk-1", "disk-2"):
+            words = [*shlex.split(command), "--dir", str(tmp_path / disk), "--disk-floor-percent", "0"]
+            with log_path.open("ab") as log:
+                containers.append(psutil.Popen(words, cwd=volume, env=os.environ | variables, stdout=log, stderr=log))
+        wait_until(have_both_joined, "both followers to join", 600.0)
+        cli(voter, "nodes", "drain", list_live_nodes()[0], "--stop-jobs", "--monitor")
+        for container, node_count in zip(containers, (2, 1), strict=True):
+            assert len(list(volume.glob("*/node-token"))) == len(list_live_nodes()) == node_count
+            assert variables["RINGRIFT_JOIN"] not in " ".join(container.cmdline())
+            container.terminate()
+            assert container.wait(60) == 0, log_path.read_text()
+        assert not list_live_nodes()
+        assert not list(volume.iterdir())
+    finally:
+        for container in containers:
+            if container.poll() is None:
+                for process in (*container.children(recursive=True), container):
+                    process.kill()
+                container.wait()
+
+
 @pytest.mark.parametrize("fault", ["another CA", "revoked", "truncated"])
 def test_the_line_installs_nothing_with_a_bad_value(voter: NodeProcess, tmp_path: Path, fault: str):
     command = json.loads(cli(voter, "join-command", "--json"))
     value = command["value"]
+    assert command["variables"] == {"RINGRIFT_JOIN": value}
+    assert command["line"] == f"RINGRIFT_JOIN={value} {command['start_command']}"
     if fault == "revoked":
         cli(voter, "token", "revoke", command["name"])
     elif fault == "truncated":
