@@ -54,4 +54,5 @@ class FinalBoardHead(nn.Module):
 
     @staticmethod
     def _select_seat(outputs: Tensor, seats: Tensor) -> Tensor:
-        return (seats[:, None] @ outputs.reshape(*seats.shape, -1)).flatten(1)
+        # The gradient of a matrix product would be an outer product, for which torch compiles a GPU kernel at run time.
+        return (seats[:, :, None] * outputs.reshape(*seats.shape, -1)).sum(1)

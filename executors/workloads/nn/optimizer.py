@@ -151,7 +151,8 @@ def _orthogonalize_matrices(matrices: Tensor) -> Tensor:
     matrices = matrices / _compute_matrix_norms(matrices)
     linear, cubic, quintic = TO_ONE
     for _ in range(TIMES):
-        squares = torch.bmm(matrices, matrices.mT)
+        # With one column, bmm would be an outer product, for which torch compiles a GPU kernel at run time.
+        squares = matrices * matrices.mT if matrices.shape[2] == 1 else torch.bmm(matrices, matrices.mT)
         polynomial = torch.baddbmm(squares, squares, squares, beta=cubic, alpha=quintic)
         matrices = torch.baddbmm(matrices, polynomial, matrices, beta=linear)
     return matrices
