@@ -25,11 +25,12 @@ class Comparison(Struct, frozen=True):
 
 
 class DeviceRecord(Struct, frozen=True, tag="device"):
-    """How torch computes on a GPU."""
+    """How torch computes on a GPU, and which network the steps use."""
 
     cudnn: str
     inference_precision: str
     training_precision: str
+    network: str = ""
 
 
 class StepRecord(Struct, frozen=True, tag="step"):

@@ -12,15 +12,15 @@ import numpy as np
 import torch
 
 from executors.gpu_test.comparisons import Results
+from executors.gpu_test.networks import NetworkChoice
 from executors.workloads import evaluation, games, init, players, selfplay, shards, training
 from executors.workloads.contract import StopSignal
 from executors.workloads.evaluator import AsyncNetwork
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
-from executors.workloads.shards import Positions
+from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
 
-CONFIG = "connect4_2p"
 #: Two batches that are in flight together, as in a search. One of them needs padding.
 INFERENCE_BATCHES = (256, 100)
 SELFPLAY_GAMES = 32
@@ -36,7 +36,11 @@ class StepRunner:
 
     folder: Path
     device: str
+    network: NetworkChoice
     seed: int = 0
+
+    def _load_game(self) -> AnyGame:
+        return games.load(self.network.config, self.network.openspiel)
 
     @property
     def _games_file(self) -> Path:
@@ -48,17 +52,28 @@ class StepRunner:
 
     def prepare_inputs(self) -> None:
         """Create games, and a model that has learned from them, because an untrained model's outputs are constant."""
-        self._run_program(selfplay.main, "input-games", "--engine=heuristic", "--games=600", "--opening-plies=12")
-        self._run_program(init.main, "untrained", "--channels=32", "--blocks=2", "--lines=on")
+        self._create_input_games()
+        self._run_program(init.main, "untrained", *self.network.init_arguments)
         self._run_program(
             training.main,
             "input-model",
             f"--data={self._games_file}",
             f"--init={self.folder / 'untrained/out/model.pt'}",
-            "--steps=80",
+            f"--steps={self.network.preparation_steps}",
             "--batch-size=64",
             "--learning-rate=0.01",
         )
+        # Saving the model again removes its int8 graph, with which the CPU would be less precise than the GPU.
+        trained_network, steps = net.load(self._model_file, self._load_game())
+        net.save(self._model_file, trained_network, steps)
+
+    def _create_input_games(self) -> None:
+        arguments = ["--engine=heuristic", "--opening-plies=12"]
+        if self.network.openspiel:
+            # A search finds good moves on this small board even with a tiny untrained network.
+            self._run_program(init.main, "tiny-model", "--channels=4", "--blocks=0")
+            arguments = [f"--model={self.folder / 'tiny-model/out/model.pt'}", "--foresight=on"]
+        self._run_program(selfplay.main, "input-games", "--games=600", *arguments)
 
     def run_step(self, name: str) -> Results:
         steps = {
@@ -70,8 +85,8 @@ class StepRunner:
         return {key: np.asarray(value, np.float64) for key, value in steps[name]().items()}
 
     def _evaluate_positions(self) -> dict[str, Any]:
-        game = games.load(CONFIG)
-        options = selfplay.parser().parse_args(["--config", CONFIG, "--device", self.device])
+        game = self._load_game()
+        options = selfplay.parser().parse_args([*self.network.game_arguments, "--device", self.device])
         network = players.network(self._model_file, game, options)
         observations = shards.read_for(self._games_file, game).observation
         batches = np.split(observations, np.cumsum(INFERENCE_BATCHES))[:-1]
@@ -88,7 +103,7 @@ class StepRunner:
         name = f"{self.device}-selfplay"
         arguments = (f"--model={self._model_file}", f"--games={SELFPLAY_GAMES}", "--simulations=8", "--opening-plies=0")
         result = self._run_program(selfplay.main, name, *arguments)
-        game = games.load(CONFIG)
+        game = self._load_game()
         positions = shards.read_for(self.folder / name / "out/games-00000.npz", game)
         return {"games": result["counts"]["games"], "legal_games": count_legal_games(game, positions)}
 
@@ -96,19 +111,22 @@ class StepRunner:
         name = f"{self.device}-training"
         arguments = (f"--data={self._games_file}", f"--init={self._model_file}", f"--steps={TRAINING_STEPS}")
         metrics = self._run_program(training.main, name, *arguments)["metrics"]
-        trained_weights = _read_compared_weights(self.folder / name / "out/model.pt")
+        game = self._load_game()
+        trained_weights = _read_compared_weights(self.folder / name / "out/model.pt", game)
         return {
             "gradient": self._compute_gradient(),
             "policy_loss": float(metrics["validation_policy_loss"]),
             "value_loss": float(metrics["validation_value_loss"]),
-            "weight_change": trained_weights - _read_compared_weights(self._model_file),
+            "weight_change": trained_weights - _read_compared_weights(self._model_file, game),
         }
 
     def _compute_gradient(self) -> Array:
         """Return the gradient of one batch. The optimizer normalizes it, so the weights would hide a wrong scale."""
-        game, device = games.load(CONFIG), net.prepare(1, self.device)
+        game = self._load_game()
+        device = net.prepare(1, self.device)
         network = net.load(self._model_file, game)[0].to(device).train()
-        batch = Window.load(game, [self._games_file], 0, device).batch(self.seed, 0, GRADIENT_BATCH)
+        window = Window.load(game, [self._games_file], 0, device)
+        batch = window.batch(self.seed, 0, GRADIENT_BATCH, with_last_turn=self.network.architecture > 1)
         gradients = torch.autograd.grad(training.losses(network, *batch), list(network.parameters()))
         return np.concatenate([gradient.cpu().numpy().ravel() for gradient in gradients])
 
@@ -121,17 +139,17 @@ class StepRunner:
     def _run_program(self, main: Callable[[Sequence[str], StopSignal], int], name: str, *arguments: str) -> Any:
         """Run a built-in program in the job directory `name`, and return the content of its result.json."""
         job_dir = self.folder / name
-        common = (f"--config={CONFIG}", f"--seed={self.seed}", f"--device={self.device}", f"--job-dir={job_dir}")
-        main([*common, *arguments], StopSignal())
+        common = (f"--seed={self.seed}", f"--device={self.device}", f"--job-dir={job_dir}")
+        main([*self.network.game_arguments, *common, *arguments], StopSignal())
         return json.loads((job_dir / "result.json").read_bytes())
 
 
-def _read_compared_weights(model_file: Path) -> Array:
+def _read_compared_weights(model_file: Path, game: AnyGame) -> Array:
     """Return a model's parameters as one vector.
 
     The score head is left out, because rounding can decide whether training resets one of its units to random weights.
     """
-    network, _ = net.load(model_file, games.load(CONFIG))
+    network, _ = net.load(model_file, game)
     parameters = [value for name, value in network.named_parameters() if not name.startswith("score")]
     return np.concatenate([value.detach().numpy().ravel() for value in parameters])
 
@@ -141,11 +159,22 @@ def count_legal_games(game: AnyGame, positions: Positions) -> int:
     return sum(_is_legal_game(game, positions.take(positions.game == number)) for number in np.unique(positions.game))
 
 
+def _expand_policies(game: AnyGame, rows: Positions) -> Array:
+    """Return the policies with a column for every action. OpenSpiel's positions store only the legal actions."""
+    if not isinstance(rows, OpenSpielPositions):
+        return rows.policy.astype(np.float32)
+    policies = np.zeros((len(rows), game.actions), np.float32)
+    is_action = rows.choices != NO_ACTION
+    policies[is_action.nonzero()[0], rows.choices[is_action]] = rows.policy[is_action]
+    return policies
+
+
 def _is_legal_game(game: AnyGame, rows: Positions) -> bool:
     """Return whether legal moves lead through the positions to the recorded outcome, and every policy is legal."""
     candidates = game.start(1)
-    for observation, policy in zip(rows.observation, rows.policy.astype(np.float32), strict=True):
-        is_match = (game.observe(candidates) == observation).all((1, 2)) & ~game.done(candidates)
+    for observation, policy in zip(rows.observation, _expand_policies(game, rows), strict=True):
+        is_equal = game.observe(candidates) == observation
+        is_match = is_equal.reshape(len(is_equal), -1).all(1) & ~game.done(candidates)
         if not is_match.any():
             return False
         state = candidates.take(is_match)

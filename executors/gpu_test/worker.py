@@ -11,6 +11,7 @@ import numpy as np
 import torch
 
 from executors.gpu_test.comparisons import compare_results
+from executors.gpu_test.networks import NetworkChoice, choose_network
 from executors.gpu_test.records import STEP_NAMES, DeviceRecord, StepRecord, append_record
 from executors.gpu_test.steps import StepRunner
 from executors.workloads.nn import net
@@ -21,7 +22,7 @@ MAX_TRACEBACK_FRAMES = 8
 
 def compute_reference(folder: str) -> None:
     """Prepare the inputs, and save the CPU's results of every step."""
-    runner = StepRunner(Path(folder), "cpu")
+    runner = StepRunner(Path(folder), "cpu", choose_network())
     runner.prepare_inputs()
     for name in STEP_NAMES:
         results: dict[str, Any] = dict(runner.run_step(name))
@@ -30,18 +31,19 @@ def compute_reference(folder: str) -> None:
 
 def compare_gpu(folder: str, records_file: str) -> None:
     """Run every step on the visible GPU, and append a record after each."""
-    runner = StepRunner(Path(folder), "cuda")
-    append_record(Path(records_file), _describe_device())
+    runner = StepRunner(Path(folder), "cuda", choose_network())
+    append_record(Path(records_file), _describe_device(runner.network))
     for name in STEP_NAMES:
         append_record(Path(records_file), _run_and_compare_step(runner, name))
 
 
-def _describe_device() -> DeviceRecord:
+def _describe_device(network: NetworkChoice) -> DeviceRecord:
     has_tf32 = torch.backends.cudnn.allow_tf32 and torch.cuda.get_device_capability() >= (8, 0)
     return DeviceRecord(
         cudnn=str(torch.backends.cudnn.version() or ""),  # type: ignore[no-untyped-call]
         inference_precision=str(net.half_precision(torch.device("cuda"))).removeprefix("torch."),
         training_precision="float32 with TF32 convolutions" if has_tf32 else "float32",
+        network=network.description,
     )
 
 

@@ -1,6 +1,6 @@
 """Measure how much a GPU's reduced precision changes the results of `doctor --test-gpus`, with CPU kernels.
 
-    python -m tests.bench.gpu_tolerances --seeds 24
+    python -m tests.bench.gpu_tolerances --network openspiel --seeds 24
 
 Inference runs the GPU's code in bfloat16 and float16. For TF32, the operands of every convolution and matrix product
 are truncated to 10 mantissa bits, in the forward and backward passes. By default, torch uses TF32 only in convolutions.
@@ -12,24 +12,27 @@ import argparse
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import torch
-from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 
 from executors.gpu_test.comparisons import compare_results
+from executors.gpu_test.networks import BUILT_IN_NETWORK, OPENSPIEL_NETWORK, NetworkChoice
 from executors.gpu_test.records import STEP_NAMES, Comparison
 from executors.gpu_test.steps import StepRunner
 from executors.workloads import players
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
 from executors.workloads.nn.device_network import DeviceNetwork
+from executors.workloads.nn.general import GeneralNet
 
 TF32_OPERATORS = {"convolution", "convolution_backward", "conv1d", "conv2d", "mm", "bmm", "addmm", "linear", "matmul"}
 TF32_MASK = -(1 << 13)
+NETWORKS = {"openspiel": OPENSPIEL_NETWORK, "built-in": BUILT_IN_NETWORK}
 
 
 class Tf32Mode(TorchDispatchMode):
@@ -47,6 +50,14 @@ def _truncate_to_tf32(value: object) -> object:
     return (value.view(torch.int32) & TF32_MASK).view(torch.float32)
 
 
+@contextmanager
+def use_tf32() -> Iterator[None]:
+    # The export to ONNX traces the network, which fails in a dispatch mode.
+    export_without_mode = _disable_current_modes()(GeneralNet.export)
+    with mock.patch.object(GeneralNet, "export", export_without_mode), Tf32Mode():  # type: ignore[no-untyped-call]
+        yield
+
+
 def use_inference_precision(precision: torch.dtype) -> AbstractContextManager[object]:
     def load_network(model: Path, game: AnyGame, _: object) -> DeviceNetwork:
         return DeviceNetwork(net.load(model, game)[0], torch.device("cpu"), precision)
@@ -54,15 +65,15 @@ def use_inference_precision(precision: torch.dtype) -> AbstractContextManager[ob
     return mock.patch.object(players, "network", load_network)
 
 
-def compare_precisions(folder: Path, seed: int) -> Iterator[tuple[str, Comparison]]:
+def compare_precisions(folder: Path, network: NetworkChoice, seed: int) -> Iterator[tuple[str, Comparison]]:
     """Yield the comparisons of one seed, each with its step and precision."""
-    runner = StepRunner(folder, "cpu", seed)
+    runner = StepRunner(folder, "cpu", network, seed)
     runner.prepare_inputs()
     for step in STEP_NAMES:
         reference = runner.run_step(step)
         modes: dict[str, Any] = {str(kind): use_inference_precision(kind) for kind in (torch.bfloat16, torch.float16)}
         if step == "training":
-            modes = {"TF32": Tf32Mode()}  # type: ignore[no-untyped-call]
+            modes = {"TF32": use_tf32()}
         for precision, mode in modes.items():
             with mode:
                 results = runner.run_step(step)
@@ -73,10 +84,12 @@ def compare_precisions(folder: Path, seed: int) -> Iterator[tuple[str, Compariso
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=24)
+    parser.add_argument("--network", choices=NETWORKS, default="openspiel")
+    options = parser.parse_args()
     comparisons: dict[str, list[Comparison]] = defaultdict(list)
-    for seed in range(parser.parse_args().seeds):
+    for seed in range(options.seeds):
         with tempfile.TemporaryDirectory() as folder:
-            for label, comparison in compare_precisions(Path(folder), seed):
+            for label, comparison in compare_precisions(Path(folder), NETWORKS[options.network], seed):
                 comparisons[label].append(comparison)
     for label, rows in comparisons.items():
         differences = [float("inf") if row.difference is None else row.difference for row in rows]

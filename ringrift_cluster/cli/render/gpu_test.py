@@ -53,6 +53,7 @@ def _format_gpu(gpu: GpuReport) -> Iterator[str]:
             "cuDNN": gpu.cudnn,
             "Inference": gpu.inference_precision,
             "Training": gpu.training_precision,
+            "Network": gpu.network,
         }
     )
     for step in gpu.steps:

@@ -56,6 +56,8 @@ class GpuReport(Struct, frozen=True):
     cudnn: str
     inference_precision: str
     training_precision: str
+    #: The network that the steps used, and the reason for this choice.
+    network: str
     steps: list[StepReport]
 
 

@@ -30,6 +30,12 @@ from statemachine.types import Gpu
 PROCESS_TIMEOUT_S = 300.0
 REFERENCE_FIX = "the programs failed on the CPU; if a module is missing, install the extra `workloads`"
 TOLERANCE_FIX = "report this result; the tolerances come from CPU kernels, so a small excess may be only rounding"
+#: The worker calls the built-in programs as functions, so it must configure torch as they do when they start.
+_WORKER_IMPORTS = """
+from executors.workloads._torch_environment import disable_torch_kernel_compilation
+disable_torch_kernel_compilation()
+from executors.gpu_test import worker
+"""
 
 
 async def run_gpu_test(settings: Settings, report_progress: Callable[[str], None]) -> GpuTestReport:
@@ -94,7 +100,7 @@ class _WorkerRunner:
 
     async def _call_worker(self, visible_gpu: str, function: str, *paths: Path) -> str:
         """Call a function of the worker in a new process. Return the process's error, or an empty string."""
-        script = f"from executors.gpu_test import worker; worker.{function}(*{[str(path) for path in paths]!r})"
+        script = f"{_WORKER_IMPORTS}worker.{function}(*{[str(path) for path in paths]!r})"
         # The libraries' caches would otherwise remain in the user's directories.
         scratch = dict.fromkeys(("TMPDIR", "XDG_CACHE_HOME", "CUDA_CACHE_PATH"), str(self._probes.data_dir))
         try:
@@ -157,6 +163,7 @@ def _build_gpu_report(
         cudnn=device.cudnn,
         inference_precision=device.inference_precision,
         training_precision=device.training_precision,
+        network=device.network,
         steps=steps,
     )
 

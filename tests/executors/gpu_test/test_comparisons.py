@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 from executors.gpu_test.comparisons import TOLERANCES, compare_results
+from executors.gpu_test.networks import BUILT_IN_NETWORK, OPENSPIEL_NETWORK, NetworkChoice
 from executors.gpu_test.records import STEP_NAMES
-from executors.gpu_test.steps import CONFIG, count_legal_games
+from executors.gpu_test.steps import count_legal_games
 from executors.workloads import games, selfplay, shards
 from executors.workloads.contract import StopSignal
-from executors.workloads.shards import Positions
 
 RESULTS = [(step, name) for step in STEP_NAMES for name in TOLERANCES[step]]
 
@@ -39,15 +39,13 @@ def test_one_wrong_output_among_many_fails() -> None:
     assert [(comparison.difference, comparison.passed) for comparison in comparisons] == [(0.25, False), (None, False)]
 
 
-@pytest.fixture
-def positions(tmp_path: Path) -> Positions:
-    arguments = ["--config", CONFIG, "--games", "3", "--opening-plies", "0", "--job-dir", str(tmp_path)]
+@pytest.mark.parametrize("network", [BUILT_IN_NETWORK, OPENSPIEL_NETWORK], ids=lambda network: network.config)
+def test_a_game_that_breaks_a_rule_is_not_counted(tmp_path: Path, network: NetworkChoice) -> None:
+    arguments = [*network.game_arguments, "--games", "3", "--opening-plies", "0", "--job-dir", str(tmp_path)]
     selfplay.main(arguments, StopSignal())
-    return shards.read_for(tmp_path / "out/games-00000.npz", games.load(CONFIG))
-
-
-def test_a_game_that_breaks_a_rule_is_not_counted(positions: Positions) -> None:
-    game, rows = games.load(CONFIG), np.arange(len(positions))
+    game = games.load(network.config, network.openspiel)
+    positions = shards.read_for(tmp_path / "out/games-00000.npz", game)
+    rows = np.arange(len(positions))
     assert count_legal_games(game, positions) == 3
     for omitted_row in (0, 2, rows[-1]):
         assert count_legal_games(game, positions.take(rows != omitted_row)) == 2

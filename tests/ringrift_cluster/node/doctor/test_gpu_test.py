@@ -19,6 +19,7 @@ import pytest
 from click.testing import CliRunner
 
 from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from executors.gpu_test.networks import BUILT_IN_NETWORK, OPENSPIEL_NETWORK
 from executors.gpu_test.records import STEP_NAMES, Comparison, DeviceRecord, StepRecord, append_record, read_records
 from executors.machine import torch_builds
 from executors.machine.gpu.nvml import GpuReading, GpuScanResult, NvmlScanner
@@ -27,7 +28,7 @@ from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED, EXIT_NOT_TES
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
 from ringrift_cluster.node.doctor import gpus
 from ringrift_cluster.node.doctor.gpu_report import Verdict
-from ringrift_cluster.node.doctor.gpu_test import report_steps
+from ringrift_cluster.node.doctor.gpu_test import _WORKER_IMPORTS, report_steps
 from statemachine.types import Gpu
 from tests.support import gpu_cards
 from tests.support.gpu_cards import H100, L4, MIB, format_card_uuid
@@ -103,7 +104,7 @@ def run_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[...
             if cpu_error:
                 raise ProbeError(cpu_error)
             first_step = StepRecord("inference", 1, 0, (FAR if gpu == "GPU-1" else CLOSE,))
-            for record in (DeviceRecord("91002", "bfloat16", "float32"), first_step, *PASSED_STEPS[1:]):
+            for record in (DeviceRecord("91002", "bfloat16", "float32", "tic_tac_toe"), first_step, *PASSED_STEPS[1:]):
                 append_record(runner.data_dir / f"{gpu}.jsonl", record)
             return ""
 
@@ -121,7 +122,7 @@ def test_the_text_has_the_machine_and_every_difference(run_command: Callable[...
     assert code == EXIT_CHECK_FAILED
     for value in ("2.13.0", "580.95.05", "GPU-1", "8.9", "24,564", "1,434", "exclusive", "91002", "bfloat16"):
         assert value in text
-    for value in ("0.0125", "0.375", "0.05", "1.5 s", "1.0 MiB"):
+    for value in ("0.0125", "0.375", "0.05", "1.5 s", "1.0 MiB", "tic_tac_toe"):
         assert value in text
 
 
@@ -158,6 +159,22 @@ def test_arguments_that_would_be_ignored_are_refused(
     assert run_command(*arguments) == (EXIT_USAGE, "")
 
 
+def test_the_worker_turns_off_kernel_compilation_before_it_imports_torch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("TORCH_DISABLE_NATIVE_JIT", raising=False)
+    (tmp_path / "torch.py").write_text("import os\nprint(os.environ['TORCH_DISABLE_NATIVE_JIT'])\nraise SystemExit")
+    assert subprocess.check_output([sys.executable, "-c", _WORKER_IMPORTS], cwd=tmp_path, text=True) == "1\n"
+
+
+def hide_openspiel(tmp_path: Path, variables: dict[str, str]) -> dict[str, str]:
+    folder = tmp_path / "hidden-modules"
+    folder.mkdir()
+    for module in ("pyspiel", "onnx"):
+        (folder / f"{module}.py").write_text("raise ModuleNotFoundError(name=__name__)")
+    return variables | {"PYTHONPATH": f"{variables['PYTHONPATH']}{os.pathsep}{folder}"}
+
+
 def start_command(tmp_path: Path, variables: Mapping[str, str]) -> subprocess.Popen[str]:
     """Start the real command, with `tmp_path/files` as its home and temporary directory."""
     (tmp_path / "files").mkdir()
@@ -180,7 +197,8 @@ def list_steps(gpu: Mapping[str, Any], verdict: Verdict) -> list[str]:
 
 @pytest.mark.long("test-gpu-variants")
 def test_every_simulated_card_passes(tmp_path: Path) -> None:
-    code, reports = run_whole_test(tmp_path, simulate_cuda_machine(tmp_path / "cuda", *gpu_cards.CARDS))
+    variables = simulate_cuda_machine(tmp_path / "cuda", *gpu_cards.CARDS)
+    code, reports = run_whole_test(tmp_path, variables)
     assert code == 0, reports
     for card, gpu in zip(gpu_cards.CARDS, reports, strict=True):
         assert list_steps(gpu, PASSED) == ["startup", *STEP_NAMES]
@@ -192,15 +210,19 @@ def test_every_simulated_card_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.long("test-gpu-variants")
-def test_wrong_numbers_fail_the_steps_that_use_them(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_openspiel", [True, False], ids=["openspiel", "built_in"])
+def test_wrong_numbers_fail_the_steps_that_use_them(tmp_path: Path, has_openspiel: bool) -> None:
+    policy_operator = "conv2d" if has_openspiel else "conv1d"
     faults = [
         ({"convolution": 1.1, "conv2d": 1.1}, {"inference"}, set()),
         ({"convolution_backward": 1.1}, {"training"}, {"inference", "selfplay", "evaluation"}),
         ({"_foreach_sqrt": 2}, {"training"}, {"inference", "selfplay", "evaluation"}),
-        ({"convolution": -1, "conv1d": -1}, {"inference", "training", "evaluation"}, set()),
+        ({"convolution": -1, policy_operator: -1}, {"inference", "training", "evaluation"}, set()),
         ({"convolution": math.nan, "conv2d": math.nan}, set(STEP_NAMES), set()),
     ]
     variables = simulate_cuda_machine(tmp_path / "cuda", *[L4] * len(faults))
+    if not has_openspiel:
+        variables = hide_openspiel(tmp_path, variables)
     factors = {format_card_uuid(index): fault[0] for index, fault in enumerate(faults)}
     code, reports = run_whole_test(tmp_path, variables | {"SIMULATED_CUDA_WRONG_RESULTS": json.dumps(factors)})
     assert code == EXIT_CHECK_FAILED
@@ -210,14 +232,22 @@ def test_wrong_numbers_fail_the_steps_that_use_them(tmp_path: Path) -> None:
 
 
 @pytest.mark.long("test-gpu")
+def test_the_network_of_openspiel_configs_passes(tmp_path: Path) -> None:
+    code, (gpu,) = run_whole_test(tmp_path, simulate_cuda_machine(tmp_path / "cuda", L4))
+    assert code == 0, gpu
+    assert gpu["network"] == OPENSPIEL_NETWORK.description
+
+
+@pytest.mark.long("test-gpu")
 def test_a_busy_or_full_gpu_is_not_called_broken(tmp_path: Path) -> None:
     full, nearly_full = (replace(L4, unlisted_mib=L4.free_mib - free_mib) for free_mib in (0, 10))
-    variables = simulate_cuda_machine(tmp_path / "cuda", H100, full, nearly_full)
+    variables = hide_openspiel(tmp_path, simulate_cuda_machine(tmp_path / "cuda", H100, full, nearly_full))
     with (tmp_path / "cuda" / f"{format_card_uuid(0)}.lock").open("w") as other_context:
         fcntl.flock(other_context, fcntl.LOCK_EX)
         code, reports = run_whole_test(tmp_path, variables)
     assert code == EXIT_NOT_TESTED
     assert [list_steps(gpu, NOT_TESTED) for gpu in reports] == [["startup"], ["startup"], ["training"]]
+    assert reports[-1]["network"] == BUILT_IN_NETWORK.description
 
 
 @pytest.mark.long("test-gpu")
