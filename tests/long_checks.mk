@@ -153,21 +153,20 @@ test-trainers: $(STAMP) ## compare the recorded losses with those of real traine
 test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 12 minutes
 	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
 
-# The next three targets share their images and programs. docs/internals/testing.md lists the packages that they need.
+test-machine: $(STAMP) ## test the systemd units and Docker on an emulated machine, with reboots, power cuts and OOM kills; needs root and QEMU (ARGS="-s -k test_voter")
+	$(LONG_PYTEST) --long test-machine tests/external/machine $(ARGS)
+
+# The next two targets share their images and programs. docs/internals/testing.md lists the packages that they need.
 RUNTIMES := .venv-runtimes
 ISOLATE := tests/external/containers/isolate.sh
 BUILD_IMAGE := $(ISOLATE) --host-network $(RUNTIMES) tests/external/containers/build_images.sh
 
 test-containers: $(STAMP) $(RUNTIMES)/programs/bin/docker ## follow the Docker page with Docker Compose and podman; needs root (ARGS="-s" shows the commands)
-	$(BUILD_IMAGE) node
+	$(BUILD_IMAGE)
 	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-containers tests/external/containers $(ARGS)
 
-test-systemd: $(STAMP) ## install, update, reboot and uninstall nodes under systemd in podman containers; needs root
-	$(BUILD_IMAGE) host
-	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-systemd tests/external/containers $(ARGS)
-
 test-kubernetes: $(STAMP) $(RUNTIMES)/programs/bin/docker ## follow the Kubernetes page with a real kubelet; needs root
-	$(BUILD_IMAGE) node
+	$(BUILD_IMAGE)
 	$(ISOLATE) $(RUNTIMES) $(BIN)/python -m pytest -q --long test-kubernetes tests/external/containers $(ARGS)
 
 $(RUNTIMES)/programs/bin/docker:

@@ -1,1 +1,1 @@
-"""Tests with real runtimes: `make test-containers`, `make test-systemd` and `make test-kubernetes`."""
+"""Tests with real runtimes: `make test-containers` and `make test-kubernetes`."""

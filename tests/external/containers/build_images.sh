@@ -1,13 +1,13 @@
 #!/bin/sh
-# Usage: isolate.sh --host-network CACHE_DIRECTORY build_images.sh node|host
-# Builds deploy/Dockerfile without torch (node), or a machine with systemd (host), in CACHE_DIRECTORY/images. podman
-# repeats only the steps whose inputs have changed. The base comes from debootstrap, so no image registry is needed.
+# Usage: isolate.sh --host-network CACHE_DIRECTORY build_images.sh
+# Builds deploy/Dockerfile without torch in CACHE_DIRECTORY/images. podman repeats only the steps whose inputs have
+# changed. The base comes from debootstrap, so no image registry is needed.
 set -eu
 : "${RUNTIME_TESTS_DIRECTORY:?run this script with isolate.sh}"
 here=$(dirname "$(realpath "$0")")
 for program in podman runc debootstrap; do
     command -v "$program" >/dev/null || {
-        echo "$program was not found; install the packages that CONTRIBUTING.md lists for the real runtimes" >&2
+        echo "$program was not found; install the packages that docs/internals/testing.md lists for real runtimes" >&2
         exit 1
     }
 done
@@ -32,17 +32,8 @@ build() {
         --volume /run/pip.conf:/etc/pip.conf:ro --volume /etc/ssl/certs/ca-certificates.crt:/run/host-ca.crt:ro "$@"
 }
 
-case $1 in
-node)
-    build --build-arg BASE=localhost/base --build-arg EXTRAS= -f deploy/Dockerfile -t ringrift-cluster .
-    # Kubernetes needs an image whose process holds the namespaces of a pod.
-    printf 'FROM localhost/ringrift-cluster\nENTRYPOINT ["sleep", "infinity"]\n' >/run/Containerfile
-    build -f /run/Containerfile -t pause "$here"
-    ;;
-host) build -f "$here/host.Containerfile" -t host . ;;
-*)
-    echo "unknown image $1; expected node or host" >&2
-    exit 2
-    ;;
-esac
+build --build-arg BASE=localhost/base --build-arg EXTRAS= -f deploy/Dockerfile -t ringrift-cluster .
+# Kubernetes needs an image whose process holds the namespaces of a pod.
+printf 'FROM localhost/ringrift-cluster\nENTRYPOINT ["sleep", "infinity"]\n' >/run/Containerfile
+build -f /run/Containerfile -t pause "$here"
 podman image prune --force >/dev/null

@@ -43,6 +43,10 @@ class Cluster:
     def get(self, path: str) -> Any:
         return self.request(path).raise_for_status().json()
 
+    def put(self, path: str, **body: Any) -> None:
+        with httpx.Client(headers=self._headers, verify=self._context, trust_env=False, timeout=30) as client:
+            client.put(self._url + path, **body).raise_for_status()
+
     def get_node(self, node_id: str) -> dict[str, Any]:
         return self.get(f"/peers/{node_id}")["peer"]
 
@@ -63,6 +67,15 @@ class Cluster:
             lambda: {row["node_id"]: row["state"] for row in self.get("/raft/voters")["voters"]} == expected,
             f"the voters {node_ids}",
         )
+
+    def wait_for_restart(self, old_node: dict[str, Any]) -> dict[str, Any]:
+        """Wait until a new process has replaced a result of `get_node`, and return the new result."""
+
+        def find_new_node() -> dict[str, Any] | None:
+            node = self.get_node(old_node["peer"])
+            return node if node["incarnation"] != old_node["incarnation"] and node["status"] == "alive" else None
+
+        return wait_for(find_new_node, f"{old_node['peer']} to restart")
 
     def assert_secure_and_without_complaints(self) -> None:
         assert self.request("/status", anonymous=True).status_code == 401

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Usage: isolate.sh [--host-network] CACHE_DIRECTORY COMMAND...
-# Runs a command in new network, mount, PID, UTS, IPC and cgroup namespaces, in which container runtimes, systemd and a
+# Runs a command in new network, mount, PID, UTS, IPC and cgroup namespaces, in which container runtimes and a
 # kubelet cannot change the host. Leaving the PID namespace ends all of their processes. The command finds an empty
 # directory in RUNTIME_TESTS_DIRECTORY, which is deleted afterwards. Only the image build needs --host-network.
 set -euo pipefail

@@ -118,7 +118,7 @@ def build_release_plan(commit: str) -> Plan:
 SEPARATE_CHECKS = (
     *("test-openspiel", "test-gpu-variants", "simulate-sprt", "simulate-ratings"),  # These take too long.
     *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
-    *("test-containers", "test-systemd", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
+    *("test-machine", "test-containers", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
     *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),
 )
 #: The make targets that are not long checks.

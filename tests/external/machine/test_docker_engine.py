@@ -1,0 +1,78 @@
+"""The Dockerfile and the Compose file on the Docker engine, with cgroup v2 and AppArmor."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.external.containers.cluster import Cluster, wait_for
+from tests.external.containers.terminal import read_commands, replace_once
+from tests.external.machine.guest import Guest
+from tests.external.machine.programs import EXCEEDS_MEMORY_ONCE, MEMORY_LIMIT_BYTES, SAVES_SLOWLY
+from tests.support.node_processes import free_ports
+
+pytestmark = pytest.mark.long("test-machine")
+
+PAGE = "docker.md"
+VOTERS = ("voter-1", "voter-2", "voter-3")
+IN_DEPLOY = "cd /srv/source/deploy\n"
+#: `docker import` of the real files takes many minutes under emulation, so they are moved into an empty layer.
+CREATE_BASE_IMAGE = """
+tar -c -C /srv/container --no-recursion . | docker import - debian:bookworm-slim
+mv /srv/container/* "$(docker image inspect --format '{{.GraphDriver.Data.UpperDir}}' debian:bookworm-slim)"
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(guest: Guest) -> Cluster:
+    """Follow "Build the image" and "Run a cluster with Compose", and connect the workstation through SSH."""
+    guest.root.run("systemctl start docker")
+    guest.root.run(CREATE_BASE_IMAGE)
+    build = replace_once(read_commands(PAGE, "docker build"), "docker build", "docker build --build-arg EXTRAS=")
+    guest.root.run(f"cd /srv/source\n{build}")
+    guest.root.run(f"cd /srv/source\n{read_commands(PAGE, 'cd deploy')}")
+    guest.root.run(IN_DEPLOY + read_commands(PAGE, "tokens add alice"))
+
+    workstation = guest.workstation
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    ca_path, token_path = workstation.home / "ca.crt", workstation.home / "alice.token"
+    workstation.run("ssh guest tar -c -C ringrift-compose ca.crt alice.token | tar -xm")
+    workstation.run(f"ssh -O forward -L {address}:127.0.0.1:8770 guest")
+    workstation.run(f"export RINGRIFT_API={address} RINGRIFT_TLS_CA={ca_path} RINGRIFT_AUTH_TOKEN_FILE={token_path}")
+    cluster = Cluster(workstation, address, ca_path, token_path)
+    cluster.wait_for_voters(*VOTERS)
+    return cluster
+
+
+def test_compose_forms_a_healthy_cluster_that_confines_its_jobs(cluster: Cluster, guest: Guest) -> None:
+    cluster.wait_for_followers(1)
+    confinement = """
+        [ "$(id -u)" = 10001 ]
+        grep -q '^CapBnd:.0*$' /proc/self/status
+        grep -q '^[^ ]* / [^ ]* ro,' /proc/mounts
+        grep -q docker-default /proc/self/attr/current
+        mkdir -p "$HOME/.cache"
+    """
+    cluster.complete_job("confined", confinement)
+    assert cluster.request("/status", anonymous=True).status_code == 401
+    list_healthy = "docker ps --quiet --filter health=healthy"
+    wait_for(lambda: len(guest.root.run(list_healthy).split()) == len(VOTERS), "healthy voters")
+
+
+def test_the_follower_reports_its_memory_limit_and_survives_an_oom_kill(cluster: Cluster, guest: Guest) -> None:
+    (node_id,) = cluster.wait_for_followers(1)
+    incarnation = cluster.get_node(node_id)["incarnation"]
+    limit = f"--memory {MEMORY_LIMIT_BYTES} --memory-swap {MEMORY_LIMIT_BYTES}"
+    guest.root.run(f"docker update {limit} ringrift-follower-1")
+    cluster.submit("memory", EXCEEDS_MEMORY_ONCE)
+    killed, _ = cluster.wait_for_completion("memory")
+    assert killed["error_class"] == "oom"
+    assert cluster.get_node(node_id)["incarnation"] == incarnation
+    wait_for(lambda: 0 < cluster.get_node(node_id)["load"]["ram_free_bytes"] < MEMORY_LIMIT_BYTES, "the free memory")
+
+
+def test_down_hands_over_and_keeps_the_data(cluster: Cluster, guest: Guest) -> None:
+    cluster.submit("down", SAVES_SLOWLY)
+    cluster.wait_for_progress("down")
+    guest.root.run(f"{IN_DEPLOY}docker compose down; docker compose up --detach")
+    stopped, resumed = cluster.wait_for_completion("down")
+    assert stopped["peer"] != resumed["peer"]
