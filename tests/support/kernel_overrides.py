@@ -54,9 +54,9 @@ def _format_operator_name(override: Any) -> str:
 def _matches_on_gpu(override: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
     with (
         mock.patch.object(torch.Tensor, "is_cuda", True),
-        mock.patch.object(torch.accelerator, "current_accelerator", lambda: torch.device("cpu")),
-        mock.patch.object(torch.cuda, "is_available", lambda: True),
-        mock.patch.object(torch.cuda, "get_device_capability", lambda _=None: (10, 0)),
+        mock.patch.object(torch.accelerator, "current_accelerator", return_value=torch.device("cpu")),
+        mock.patch.object(torch.cuda, "is_available", return_value=True),
+        mock.patch.object(torch.cuda, "get_device_capability", return_value=(10, 0)),
     ):
         try:
             return bool(override.cond_fn(*args, **kwargs))
