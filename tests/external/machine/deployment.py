@@ -1,4 +1,4 @@
-"""A voter and a spare worker on the host, and a follower under each kind of systemd unit in the guest."""
+"""A voter and a spare worker on the host, and a follower under one kind of systemd unit in the guest."""
 
 from __future__ import annotations
 
@@ -38,22 +38,22 @@ USER = Unit(
     parent_cgroup="/user.slice/user-1000.slice/user@1000.service/app.slice",
     systemctl="XDG_RUNTIME_DIR=/run/user/1000 setpriv --reuid me systemctl --user",
 )
-FLEET_UNITS = (SYSTEM, USER)
-UNITS = (MANUAL, *FLEET_UNITS)
+UNITS = {unit.node_id: unit for unit in (MANUAL, SYSTEM, USER)}
 
 
-def deploy_cluster(guest: Guest) -> Cluster:
-    """Start all five nodes. As behind NAT, no other node can connect to the followers in the guest."""
+def deploy_cluster(guest: Guest, unit: Unit) -> Cluster:
+    """Start all three nodes. As behind NAT, no other node can connect to the follower in the guest."""
     cluster = start_host_nodes(guest)
-    deploy_by_hand(guest)
+    if unit == USER:
+        # Without polkit, only root can let a user's services outlive a logout.
+        advice = f"loginctl enable-linger {USER.user}"
+        assert advice in guest.workstation.run(f"{format_install_command(USER)} 2>&1", exit_code=1)
+        guest.root.run(advice)
+    if unit == MANUAL:
+        deploy_by_hand(guest)
+    else:
+        run_installation(guest, format_install_command(unit))
     cluster.wait_for_followers(2)
-    guest.workstation.run(format_install_command(SYSTEM))
-    # Without polkit, only root can let a user's services outlive a logout.
-    advice = f"loginctl enable-linger {USER.user}"
-    assert advice in guest.workstation.run(f"{format_install_command(USER)} 2>&1", exit_code=1)
-    guest.root.run(advice)
-    guest.workstation.run(format_install_command(USER))
-    cluster.wait_for_followers(4)
     return cluster
 
 
@@ -77,7 +77,7 @@ def start_host_nodes(guest: Guest) -> Cluster:
     cluster.wait_for_voters("a")
     create_tokens = read_commands(PAGE, "tokens add alice")
     workstation.run(replace_once(create_tokens, "10.0.0.1:8770,10.0.0.2:8770,10.0.0.3:8770", address))
-    start_node("spare", cpu_slots=len(UNITS), port=free_ports(1)[0], join_token_file="gpus.join")
+    start_node("spare", cpu_slots=1, port=free_ports(1)[0], join_token_file="gpus.join")
     return cluster
 
 
@@ -95,9 +95,14 @@ def deploy_by_hand(guest: Guest) -> None:
     guest.root.run(read_commands(PAGE, "systemctl enable"))
 
 
+def run_installation(guest: Guest, command: str) -> None:
+    """An emulated node needs about as long to start as `fleet` waits. A repeated command continues the wait."""
+    guest.workstation.run(f"{command} || {command}")
+
+
 def format_install_command(unit: Unit) -> str:
     # The host's nodes try the follower's loopback address, so the port must not belong to another program of the host.
-    return f"ringrift-node fleet install {unit.node_id}={unit.user}@guest --set port={free_ports(1)[0]}"
+    return f"ringrift-node fleet install {unit.node_id}={unit.user}@localhost --set port={free_ports(1)[0]}"
 
 
 def assert_uninstalled(guest: Guest, unit: Unit) -> None:

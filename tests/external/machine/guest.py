@@ -16,9 +16,10 @@ from tests.support.node_processes import free_block, free_ports
 
 #: Without address randomization, QEMU can reuse its translation of a program for the next process.
 KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps"
-#: Only root's connection is reused, so that each command of the user `me` is a real login and logout.
+#: Only root's connection is reused, so that each command of the user `me` is a real login and logout. The guest is also
+#: called localhost, because `fleet install` refuses a voter on a loopback address for a machine with any other name.
 SSH_CONFIG = """
-Host guest
+Host guest localhost
     HostName 127.0.0.1
     Port {port}
     User root

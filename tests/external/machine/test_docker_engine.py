@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import shlex
+
 import pytest
 
 from tests.external.containers.cluster import Cluster, wait_for
@@ -20,6 +23,11 @@ CREATE_BASE_IMAGE = """
 tar -c -C /srv/container --no-recursion . | docker import - debian:bookworm-slim
 mv /srv/container/* "$(docker image inspect --format '{{.GraphDriver.Data.UpperDir}}' debian:bookworm-slim)"
 """
+#: Under emulation, three voters miss the timeouts of a fast network, and their health checks would need a whole core.
+SLOW_MACHINE = {
+    "environment": {"RINGRIFT_NETWORK": "wide"},
+    "healthcheck": {"interval": "2m", "timeout": "2m", "start_period": "20m"},
+}
 
 
 @pytest.fixture(scope="module")
@@ -29,6 +37,8 @@ def cluster(guest: Guest) -> Cluster:
     guest.root.run(CREATE_BASE_IMAGE)
     build = replace_once(read_commands(PAGE, "docker build"), "docker build", "docker build --build-arg EXTRAS=")
     guest.root.run(f"cd /srv/source\n{build}")
+    override = json.dumps({"services": dict.fromkeys(VOTERS, SLOW_MACHINE)})
+    guest.root.run(f"{IN_DEPLOY}echo {shlex.quote(override)} > compose.override.yaml")
     guest.root.run(f"cd /srv/source\n{read_commands(PAGE, 'cd deploy')}")
     guest.root.run(IN_DEPLOY + read_commands(PAGE, "tokens add alice"))
 
@@ -70,9 +80,10 @@ def test_the_follower_reports_its_memory_limit_and_survives_an_oom_kill(cluster:
     wait_for(lambda: 0 < cluster.get_node(node_id)["load"]["ram_free_bytes"] < MEMORY_LIMIT_BYTES, "the free memory")
 
 
-def test_down_hands_over_and_keeps_the_data(cluster: Cluster, guest: Guest) -> None:
-    cluster.submit("down", SAVES_SLOWLY)
-    cluster.wait_for_progress("down")
-    guest.root.run(f"{IN_DEPLOY}docker compose down; docker compose up --detach")
-    stopped, resumed = cluster.wait_for_completion("down")
+def test_a_removed_follower_hands_over_its_job(cluster: Cluster, guest: Guest) -> None:
+    cluster.submit("removal", SAVES_SLOWLY)
+    cluster.wait_for_progress("removal")
+    guest.root.run(f"{IN_DEPLOY}docker compose rm --stop --force --volumes follower")
+    guest.root.run(f"{IN_DEPLOY}docker compose up --detach --no-deps follower")
+    stopped, resumed = cluster.wait_for_completion("removal")
     assert stopped["peer"] != resumed["peer"]

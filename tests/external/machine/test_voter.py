@@ -1,4 +1,4 @@
-"""A cluster whose only node is in the guest, so that no other machine can replace lost data."""
+"""A single voter under the system unit of `fleet`, so that no other machine can replace lost data."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import os
 import pytest
 
 from tests.external.containers.cluster import Cluster
-from tests.external.machine.deployment import SYSTEM, assert_uninstalled
+from tests.external.machine.deployment import SYSTEM, assert_uninstalled, run_installation
 from tests.external.machine.guest import Guest
 from tests.external.machine.programs import SAVES_SLOWLY
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long("test-machine")
 def cluster(guest: Guest) -> Cluster:
     address = f"127.0.0.1:{guest.guest_port}"
     options = f"--cluster {SYSTEM.node_id}={address} --set bind=0.0.0.0"
-    guest.workstation.run(f"ringrift-node fleet create {SYSTEM.node_id}=root@guest {options}")
+    run_installation(guest, f"ringrift-node fleet create {SYSTEM.node_id}=root@guest {options}")
     saved = guest.workstation.home / ".config/ringrift"
     return Cluster(guest.workstation, address, saved / "certs/ca.crt", saved / "token")
 
@@ -28,13 +28,13 @@ def test_a_power_cut_loses_nothing_that_was_acknowledged(cluster: Cluster, guest
     # Emulation is so slow that the kernel's periodic writeback would hide a missing sync.
     guest.root.run("sysctl vm.dirty_writeback_centisecs=0")
     node = cluster.get_node(SYSTEM.node_id)
-    cluster.complete_job("before-cut")
+    cluster.complete_job("before-cut", 'mkdir -p "$HOME/.cache"; [ "$HOME" = /root ]')
     jobs = cluster.wait_for_completion("before-cut")
     contents = [os.urandom(100_000) for _ in range(10)]
     files = {hashlib.sha256(content).hexdigest(): content for content in contents}
     guest.root.run("echo data > /root/unsynced")
     for digest, content in files.items():
-        cluster.put(f"/artifacts/{digest}?kind=model", content=content)
+        cluster.put(f"/artifacts/{digest}?kind=model&config=hex8_2p", content=content)
         cluster.put(f"/settings/template/{digest[:8]}", json={"value": {"argv": ["echo", digest]}})
 
     guest.cut_power()
