@@ -82,7 +82,7 @@ class Guest:
             *("-kernel", self._image / "kernel", "-initrd", self._image / "initrd", "-append", KERNEL_OPTIONS),
             # With cache=unsafe, a killed QEMU could lose data that the guest has synced.
             *("-drive", "file=disk.qcow2,if=virtio,cache=writeback", "-device", "virtio-rng-pci"),
-            *("-nic", ",".join(network), "-serial", "file:console.log"),
+            *("-nic", ",".join(network), "-serial", "file:console.log", "-monitor", "unix:monitor,server,nowait"),
             *(["-no-reboot"] if stays_off_after_reboot else []),
         )
         self._qemu = subprocess.Popen(command, cwd=self._home, stdin=subprocess.DEVNULL)
@@ -101,6 +101,10 @@ class Guest:
         if self._qemu:
             self._qemu.kill()
             self._qemu.wait()
+
+    def close_guest_port(self) -> None:
+        """Refuse the host's connections to `guest_port`, which QEMU accepts even if no server listens in the guest."""
+        self.workstation.run(f"echo hostfwd_remove tcp:127.0.0.1:{self.guest_port} | socat -t 5 - UNIX:monitor")
 
     def _accepts_logins(self) -> bool:
         assert self._qemu

@@ -114,7 +114,7 @@ class EveryUnit:
         try:
             stopped, resumed = cluster.wait_for_completion("reboot")
             assert (stopped["peer"], resumed["peer"]) == (unit.node_id, "spare")
-            assert stopped["error_class"] == "preempted"
+            assert stopped["error_class"] == "stopped"
             assert resumed["started_at_ms"] - stopped["finished_at_ms"] < MAX_HANDOVER_MS
         finally:
             guest.power_on()

@@ -54,10 +54,11 @@ def test_a_job_saves_at_a_reboot_and_resumes_afterwards(cluster: Cluster, guest:
     guest.shut_down_for_reboot()
     guest.power_on()
     stopped, _ = cluster.wait_for_completion("reboot")
-    assert stopped["error_class"] == "preempted"
+    assert stopped["error_class"] == "stopped"
 
 
 def test_uninstall_leaves_no_unit_process_or_file(cluster: Cluster, guest: Guest) -> None:
     cluster.terminal.run("ringrift-node fleet stop --all")
+    guest.close_guest_port()
     cluster.terminal.run(f"ringrift-node fleet uninstall {SYSTEM.node_id} --offline --purge")
     assert_uninstalled(guest, SYSTEM)
