@@ -36,12 +36,13 @@ echo 'KexAlgorithms curve25519-sha256' >root/etc/ssh/sshd_config.d/fast.conf
 printf '[Match]\nName=e*\n[Network]\nDHCP=ipv4\nLinkLocalAddressing=no\n' >root/etc/systemd/network/wired.network
 
 # host-port@PORT.socket gives a server on the host's loopback interface the same address in the guest. Without the
-# default dependencies, the relay works until the network stops, as a connection to another machine does.
+# default dependencies and the slice of a template, the relay works throughout a shutdown, as a real network does.
 cat >root/etc/systemd/system/host-port@.socket <<'END'
 [Unit]
 DefaultDependencies=no
 [Socket]
 ListenStream=127.0.0.1:%i
+Slice=system.slice
 [Install]
 WantedBy=sockets.target
 END
@@ -50,6 +51,7 @@ cat >root/etc/systemd/system/host-port@.service <<'END'
 DefaultDependencies=no
 [Service]
 ExecStart=/lib/systemd/systemd-socket-proxyd 10.0.2.100:%i
+Slice=system.slice
 END
 
 mke2fs -q -t ext4 -E lazy_itable_init=0 -d root disk.raw 60G
