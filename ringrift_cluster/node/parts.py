@@ -252,13 +252,16 @@ class AgentComponent(SupervisedTask):
             if not await self._agent.hand_over_and_leave_cluster(shutdown.deadline_s - time.monotonic()):
                 shutdown.exit_code = shutdown.exit_code or EXIT_RESTART
             return
+        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs
+        # A node that has left raises no alert, so a machine that fails to boot again would go unnoticed.
+        leave = stop_jobs and self._may_leave and not request.restart
         if shutdown.notice:
             self._agent.set_final_notice(shutdown.notice)
-        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs or bool(shutdown.notice)
+            stop_jobs = True
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.count_running_jobs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
-                await self._agent.stop(stop_jobs=stop_jobs, leave=self._may_leave and not request.restart)
+                await self._agent.stop(stop_jobs=stop_jobs, leave=leave)
         except TimeoutError:
             self._shutdown.is_stuck = True
             log.error(

@@ -86,7 +86,7 @@ class Agents:
             self._cluster.apply(LeavePeer(machine.name, machine.incarnation, "handover"))
 
     def shut_down_machine(self, machine: Machine) -> None:
-        """Stop a permanent node's jobs and upload their files. The node leaves unless it keeps a last copy."""
+        """Stop a permanent node's jobs and upload their files. The node stays a member."""
         work_ids = [job.work for job in self._list_live_jobs(machine)]
         if not self._stop_all_jobs(machine):
             return
@@ -95,8 +95,6 @@ class Agents:
             self._upload_files(machine, last_copies.list_files_stranded_on_storage_node(state, name, work_ids))
         else:
             self._upload_files(machine, last_copies.last_copies_on_node(state, name))
-        if not self._list_live_jobs(machine) and not last_copies.last_copies_on_node(state, name):
-            self._cluster.apply(LeavePeer(name, machine.incarnation, "shutdown"))
 
     def _stop_all_jobs(self, machine: Machine) -> bool:
         """Stop and report the jobs of a node. Return False if the node cannot reach the cluster."""

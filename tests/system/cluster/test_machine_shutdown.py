@@ -71,6 +71,7 @@ def test_the_item_resumes_elsewhere_after_the_machine_is_gone(cluster: TestClust
     assert node.terminate() == 0
     cluster.leader().propose(DrainPeer("f2", False))
     assert wait_for_events(cluster, 3) == ["started", "saved", "resumed"]
+    assert not cluster.leader().get(f"/peers/{node.name}")["peer"].get("left")
 
 
 def test_a_restart_of_the_service_keeps_the_job(cluster: TestCluster) -> None:
