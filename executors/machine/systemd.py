@@ -5,13 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from pathlib import Path
 
 QUERY_TIMEOUT_S = 10.0
+CGROUP_MEMBERSHIP = Path("/proc/self/cgroup")
 
 
 def is_under_user_manager() -> bool:
     """Return whether a user's instance of systemd started this process or one of its ancestors."""
     return "MANAGERPID" in os.environ
+
+
+def find_own_service() -> str:
+    """Return the name of the systemd service that contains this process, or an empty string."""
+    with contextlib.suppress(OSError):
+        for line in CGROUP_MEMBERSHIP.read_text(encoding="utf-8", errors="replace").splitlines():
+            _, controllers, cgroup = line.split(":", 2)
+            if controllers in ("", "name=systemd") and cgroup.endswith(".service"):
+                return cgroup.rpartition("/")[2]
+    return ""
 
 
 async def is_machine_shutting_down() -> bool:

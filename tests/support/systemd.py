@@ -3,7 +3,8 @@
 Marker files in their directory describe the machine: `lingering` (lingering is enabled), `may-linger` (logind lets the
 user enable lingering), `kills` (user processes are killed at logout), `no-user` (there is no user instance of systemd),
 `journal` (the journal is readable), `stopping` and `user-stopping` (the system or the user's instance shuts down), and
-`no-bus` (the system instance is unreachable). The file `stop-timeout` holds the timeout of the user's instance.
+`no-bus` (the system instance is unreachable). The file `stop-timeout` holds the timeout of the user's instance, and
+`unit-timeout` and `unit-kill-mode` the settings of a system unit; those of a user unit have the prefix `user-`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ elif [ -e "$state/no-bus" ]; then
 fi
 case "$*" in
 is-system-running) if [ -e "$state/${scope}stopping" ]; then echo stopping; exit 1; else echo running; exit; fi ;;
-*TimeoutStopUSec*) exec cat "$state/stop-timeout" ;;
+*TimeoutStopUSec*user@*) exec cat "$state/stop-timeout" ;;
+*TimeoutStopUSec*) exec cat "$state/${scope}unit-timeout" ;;
+*KillMode*) exec cat "$state/${scope}unit-kill-mode" ;;
 esac
 for unit; do :; done
 pid() { cat "$state/$unit.pid" 2>/dev/null || echo 0; }

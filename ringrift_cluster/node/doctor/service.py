@@ -26,14 +26,37 @@ def check_home_directory() -> DoctorCheck:
 
 
 async def check_graceful_shutdown() -> DoctorCheck:
-    if "INVOCATION_ID" not in os.environ:
+    unit = systemd.find_own_service()
+    if not unit:
         return DoctorCheck("shutdown", CheckStatus.SKIPPED, "the node is not a systemd service")
+    if warning := await _check_unit_settings(unit):
+        return warning
     if systemd.is_under_user_manager():
         return await _check_user_manager_timeout()
     if await systemd.query_systemctl("is-system-running") in ("", "unknown", "offline"):
         detail = "`systemctl is-system-running` fails, so the node cannot save its jobs when the machine shuts down"
         return DoctorCheck("shutdown", CheckStatus.WARNING, detail, "install and start D-Bus (the package dbus)")
     return DoctorCheck("shutdown", CheckStatus.OK, "the node can recognize a shutdown of the machine")
+
+
+async def _check_unit_settings(unit: str) -> DoctorCheck | None:
+    """Return a warning if the node's own unit signals the jobs, or kills the node before they have saved."""
+    scope = ["--user"] if systemd.is_under_user_manager() else []
+    kill_mode = await systemd.query_systemctl(*scope, "show", "--property=KillMode", "--value", unit)
+    timeout = await systemd.query_systemctl(*scope, "show", "--property=TimeoutStopUSec", "--value", unit)
+    if kill_mode != "control-group" and (not timeout or _is_long_enough(timeout)):
+        return None
+    detail = f"{unit} has KillMode={kill_mode} and the stop timeout {timeout}, so jobs may not save at a shutdown"
+    edit_command = " ".join(["systemctl", *scope, "edit", unit])
+    fix = f"set KillMode=process and TimeoutStopSec={UNIT_STOP_TIMEOUT_S} with `{edit_command}`"
+    return DoctorCheck("shutdown", CheckStatus.WARNING, detail, fix)
+
+
+def _is_long_enough(timeout: str) -> bool:
+    """Return whether a stop timeout, such as `1min 30s`, lets jobs save and upload their checkpoints."""
+    parts = re.findall(r"([0-9.]+)([a-z]+)", timeout)
+    timeout_s = sum(float(amount) * _SECONDS_BY_UNIT.get(name, 0) for amount, name in parts)
+    return timeout == "infinity" or timeout_s >= UNIT_STOP_TIMEOUT_S
 
 
 async def _check_user_manager_timeout() -> DoctorCheck:
@@ -43,9 +66,7 @@ async def _check_user_manager_timeout() -> DoctorCheck:
     if not timeout:
         return DoctorCheck("shutdown", CheckStatus.SKIPPED, f"cannot read the stop timeout of {unit}")
     detail = f"the stop timeout of {unit} is {timeout}"
-    parts = re.findall(r"([0-9.]+)([a-z]+)", timeout)
-    timeout_s = sum(float(amount) * _SECONDS_BY_UNIT.get(name, 0) for amount, name in parts)
-    if timeout == "infinity" or timeout_s >= UNIT_STOP_TIMEOUT_S:
+    if _is_long_enough(timeout):
         return DoctorCheck("shutdown", CheckStatus.OK, detail)
     # Drop-ins apply in alphabetical order, so the override.conf of `systemctl edit` loses to Ubuntu's timeout.conf.
     directory = f"/etc/systemd/system/{unit}.d"

@@ -18,7 +18,8 @@ from tests.support.systemd import install_fake_systemd
 def fakes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Run the test as a system service, and return the directory of the fake systemd."""
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setenv("INVOCATION_ID", "1")
+    monkeypatch.setattr(systemd, "CGROUP_MEMBERSHIP", tmp_path / "cgroup")
+    (tmp_path / "cgroup").write_text("0::/system.slice/node.service\n")
     monkeypatch.delenv("MANAGERPID", raising=False)
     return install_fake_systemd(tmp_path)
 
@@ -88,8 +89,35 @@ async def test_doctor_warns_if_a_service_cannot_ask_systemd(fakes, monkeypatch):
     assert (await service.check_graceful_shutdown()).status == "ok"
     (fakes / "no-bus").touch()
     assert (await service.check_graceful_shutdown()).status == "warning"
-    monkeypatch.delenv("INVOCATION_ID")
-    assert (await service.check_graceful_shutdown()).status == "skipped"
+
+
+@pytest.mark.parametrize(
+    ("membership", "unit"),
+    [
+        ("0::/user.slice/user-1000.slice/user@1000.service/app.slice/node.service", "node.service"),
+        ("4:cpu:/system.slice/other.service\n1:name=systemd:/system.slice/node.service", "node.service"),
+        ("0::/user.slice/user-1000.slice/user@1000.service/app.slice/terminal.scope", ""),
+        ("0::/", ""),
+    ],
+)
+async def test_doctor_checks_only_a_service(fakes, membership, unit):
+    (fakes / "cgroup").write_text(membership)
+    assert systemd.find_own_service() == unit
+    assert (await service.check_graceful_shutdown()).status == ("ok" if unit else "skipped")
+
+
+@pytest.mark.parametrize("scope", ["", "user-"])
+@pytest.mark.parametrize(
+    ("kill_mode", "timeout", "status"),
+    [("process", "2min", "ok"), ("control-group", "2min", "warning"), ("process", "5s", "warning")],
+)
+async def test_doctor_checks_the_settings_of_the_unit(fakes, monkeypatch, scope, kill_mode, timeout, status):
+    if scope:
+        monkeypatch.setenv("MANAGERPID", "7")
+    (fakes / "stop-timeout").write_text("2min")
+    (fakes / f"{scope}unit-kill-mode").write_text(kill_mode)
+    (fakes / f"{scope}unit-timeout").write_text(timeout)
+    assert (await service.check_graceful_shutdown()).status == status
 
 
 def test_doctor_warns_about_an_unusable_home_directory(fakes, monkeypatch):
