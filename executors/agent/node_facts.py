@@ -125,6 +125,8 @@ class NodeFactsCollector:
         self._load_measured_s = now
         load = self._resources.driver.measure_load()
         if load is not None:
+            # A cgroup's limit can change at any time, and the free memory refers to the current limit.
+            self._base = replace(self._base, ram_bytes=self._resources.driver.read_host_facts().ram_bytes)
             cpu_percent = round(load.cpu_busy_percent)
             step = max(self._base.ram_bytes // 20, 1)
             previous_load = self.load or MachineLoad(0, 0)

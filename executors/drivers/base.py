@@ -44,7 +44,7 @@ class Driver(Protocol):
         ...
 
     def read_host_facts(self) -> host.HostFacts:
-        """Return the machine properties that stay constant while the agent runs. This call blocks."""
+        """Return the machine's name, platform and size. This call blocks."""
         ...
 
     def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:

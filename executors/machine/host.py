@@ -133,7 +133,7 @@ class DiskSpace:
 
 
 def read_host_facts(data_dir: Path) -> HostFacts:
-    """Return the host properties that stay constant while the process runs. The disk is the one holding `data_dir`."""
+    """Return the host's name, platform and size. The disk is the one holding `data_dir`."""
     ram_bytes = read_usable_memory_bytes()
     return HostFacts(
         hostname=platform.node()[:256],

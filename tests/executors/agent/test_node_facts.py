@@ -57,6 +57,24 @@ def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> N
     run_async_test(go)
 
 
+def test_total_and_free_memory_follow_a_changed_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("executors.agent.node_facts.LOAD_EVERY_S", 0)
+
+    async def go() -> None:
+        async with run_agent_node(tmp_path, options=EAGER, gpus=ScriptedGpus()) as one:
+
+            def reports_half_full(limit_bytes: int) -> bool:
+                node = one.cluster.state.peers["n1"]
+                return bool(node.load) and node.facts.ram_bytes == 2 * node.load.ram_free_bytes == limit_bytes
+
+            for limit_bytes in (400_000_000, 800_000_000):
+                usages = [(limit_bytes // 2, limit_bytes)]
+                monkeypatch.setattr("executors.machine.cgroups.measure_cgroup_usages", Mock(return_value=usages))
+                await wait_until_async(partial(reports_half_full, limit_bytes))
+
+    run_async_test(go)
+
+
 def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.machine.cgroups.count_usable_cores", lambda: 2)
     monkeypatch.setattr("executors.machine.host.list_cpu_cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
