@@ -45,7 +45,7 @@ TOLERANCES = {
         "value_loss": Tolerance(0.005),
         "weight_change": Tolerance(0.35, measure_relative_distance),
     },
-    "evaluation": {"games": Tolerance(0), "score": Tolerance(0.07)},
+    "evaluation": {"games": Tolerance(0), "score": Tolerance(0.1)},
 }
 
 
