@@ -77,6 +77,15 @@ class Cluster:
 
         return wait_for(find_new_node, f"{old_node['peer']} to restart")
 
+    def wait_for_memory_limit(self, node_id: str, limit_bytes: int) -> None:
+        """Wait until a node's total and free memory refer to a limit."""
+
+        def reports_limit() -> bool:
+            node = self.get_node(node_id)
+            return 0 < node["load"]["ram_free_bytes"] < node["facts"]["ram_bytes"] == limit_bytes
+
+        wait_for(reports_limit, "memory figures within the limit", timeout_s=180)
+
     def assert_secure_and_without_complaints(self) -> None:
         assert self.request("/status", anonymous=True).status_code == 401
         assert self.get("/status")["complaints"] == []

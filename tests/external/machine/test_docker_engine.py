@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from tests.external.containers.cluster import Cluster, wait_for
+from tests.external.containers.cluster import Cluster
 from tests.external.containers.terminal import read_commands, replace_once
 from tests.external.machine.guest import Guest
 from tests.external.machine.programs import EXCEEDS_MEMORY_ONCE, MEMORY_LIMIT_BYTES, SAVES_SLOWLY
@@ -16,17 +16,21 @@ from tests.support.node_processes import free_ports
 pytestmark = pytest.mark.long("test-machine")
 
 PAGE = "docker.md"
-VOTERS = ("voter-1", "voter-2", "voter-3")
+VOTER = "voter-1"
 IN_DEPLOY = "cd /srv/source/deploy\n"
 #: `docker import` of the real files takes many minutes under emulation, so they are moved into an empty layer.
 CREATE_BASE_IMAGE = """
 tar -c -C /srv/container --no-recursion . | docker import - debian:bookworm-slim
 mv /srv/container/* "$(docker image inspect --format '{{.GraphDriver.Data.UpperDir}}' debian:bookworm-slim)"
 """
-#: Under emulation, three voters miss the timeouts of a fast network, and their health checks would need a whole core.
-SLOW_MACHINE = {
-    "environment": {"RINGRIFT_NETWORK": "wide"},
-    "healthcheck": {"interval": "2m", "timeout": "2m", "start_period": "20m"},
+#: One emulated core cannot keep three voters responsive. `make test-containers` runs all three.
+OVERRIDDEN_SERVICES = {
+    VOTER: {
+        "environment": {"RINGRIFT_CLUSTER": f"{VOTER}={VOTER}:8770"},
+        "healthcheck": {"interval": "1m", "timeout": "2m", "start_period": "10m"},
+    },
+    "voter-2": {"scale": 0},
+    "voter-3": {"scale": 0},
 }
 
 
@@ -37,7 +41,7 @@ def cluster(guest: Guest) -> Cluster:
     guest.root.run(CREATE_BASE_IMAGE)
     build = replace_once(read_commands(PAGE, "docker build"), "docker build", "docker build --build-arg EXTRAS=")
     guest.root.run(f"cd /srv/source\n{build}")
-    override = json.dumps({"services": dict.fromkeys(VOTERS, SLOW_MACHINE)})
+    override = json.dumps({"services": OVERRIDDEN_SERVICES})
     guest.root.run(f"{IN_DEPLOY}echo {shlex.quote(override)} > compose.override.yaml")
     guest.root.run(f"cd /srv/source\n{read_commands(PAGE, 'cd deploy')}")
     guest.root.run(IN_DEPLOY + read_commands(PAGE, "tokens add alice"))
@@ -49,7 +53,7 @@ def cluster(guest: Guest) -> Cluster:
     workstation.run(f"ssh -O forward -L {address}:127.0.0.1:8770 guest")
     workstation.run(f"export RINGRIFT_API={address} RINGRIFT_TLS_CA={ca_path} RINGRIFT_AUTH_TOKEN_FILE={token_path}")
     cluster = Cluster(workstation, address, ca_path, token_path)
-    cluster.wait_for_voters(*VOTERS)
+    cluster.wait_for_voters(VOTER)
     return cluster
 
 
@@ -64,8 +68,7 @@ def test_compose_forms_a_healthy_cluster_that_confines_its_jobs(cluster: Cluster
     """
     cluster.complete_job("confined", confinement)
     assert cluster.request("/status", anonymous=True).status_code == 401
-    list_healthy = "docker ps --quiet --filter health=healthy"
-    wait_for(lambda: len(guest.root.run(list_healthy).split()) == len(VOTERS), "healthy voters")
+    assert guest.root.run("docker ps --format '{{.Names}}' --filter health=healthy") == f"ringrift-{VOTER}-1"
 
 
 def test_the_follower_reports_its_memory_limit_and_survives_an_oom_kill(cluster: Cluster, guest: Guest) -> None:
@@ -77,7 +80,7 @@ def test_the_follower_reports_its_memory_limit_and_survives_an_oom_kill(cluster:
     killed, _ = cluster.wait_for_completion("memory")
     assert killed["error_class"] == "oom"
     assert cluster.get_node(node_id)["incarnation"] == incarnation
-    wait_for(lambda: 0 < cluster.get_node(node_id)["load"]["ram_free_bytes"] < MEMORY_LIMIT_BYTES, "the free memory")
+    cluster.wait_for_memory_limit(node_id, MEMORY_LIMIT_BYTES)
 
 
 def test_a_removed_follower_hands_over_its_job(cluster: Cluster, guest: Guest) -> None:

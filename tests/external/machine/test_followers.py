@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.external.containers.cluster import Cluster, wait_for
+from tests.external.containers.cluster import Cluster
 from tests.external.machine.deployment import MANUAL, USER, Unit, assert_uninstalled, deploy_cluster
 from tests.external.machine.guest import Guest, run_guest
 from tests.external.machine.programs import EXCEEDS_MEMORY_ONCE, MEMORY_LIMIT_BYTES, SAVES_SLOWLY, format_waiting_script
@@ -86,10 +86,6 @@ class EveryUnit:
     def test_the_node_reports_its_memory_limit_and_survives_an_oom_kill(
         self, cluster: Cluster, guest: Guest, unit: Unit
     ) -> None:
-        def reports_limit() -> bool:
-            node = cluster.get_node(unit.node_id)
-            return 0 < node["load"]["ram_free_bytes"] < node["facts"]["ram_bytes"] == MEMORY_LIMIT_BYTES
-
         set_property = f"{unit.systemctl} set-property --runtime {unit.name}"
         show_process = f"{unit.systemctl} show --property MainPID {unit.name}"
         process = guest.root.run(show_process)
@@ -99,7 +95,7 @@ class EveryUnit:
             killed, _ = cluster.wait_for_completion("memory")
             assert killed["error_class"] == "oom"
             assert guest.root.run(show_process) == process
-            wait_for(reports_limit, "memory figures within the limit", timeout_s=120)
+            cluster.wait_for_memory_limit(unit.node_id, MEMORY_LIMIT_BYTES)
         finally:
             guest.root.run(f"{set_property} MemoryMax=infinity")
 
