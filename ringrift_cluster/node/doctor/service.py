@@ -27,7 +27,8 @@ def check_home_directory() -> DoctorCheck:
 
 async def check_graceful_shutdown() -> DoctorCheck:
     unit = systemd.find_own_service()
-    if not unit:
+    # The node may be in another program's service, such as cron's. Without D-Bus, the main process is unknown.
+    if not unit or await _read_unit_property(unit, "MainPID") not in ("", str(os.getpid())):
         return DoctorCheck("shutdown", CheckStatus.SKIPPED, "the node is not a systemd service")
     if warning := await _check_unit_settings(unit):
         return warning
@@ -39,15 +40,24 @@ async def check_graceful_shutdown() -> DoctorCheck:
     return DoctorCheck("shutdown", CheckStatus.OK, "the node can recognize a shutdown of the machine")
 
 
+def _build_scope_options() -> list[str]:
+    return ["--user"] if systemd.is_under_user_manager() else []
+
+
+async def _read_unit_property(unit: str, name: str) -> str:
+    return await systemd.query_systemctl(*_build_scope_options(), "show", f"--property={name}", "--value", unit)
+
+
 async def _check_unit_settings(unit: str) -> DoctorCheck | None:
     """Return a warning if the node's own unit signals the jobs, or kills the node before they have saved."""
-    scope = ["--user"] if systemd.is_under_user_manager() else []
-    kill_mode = await systemd.query_systemctl(*scope, "show", "--property=KillMode", "--value", unit)
-    timeout = await systemd.query_systemctl(*scope, "show", "--property=TimeoutStopUSec", "--value", unit)
-    if kill_mode != "control-group" and (not timeout or _is_long_enough(timeout)):
+    kill_mode = await _read_unit_property(unit, "KillMode")
+    timeout = await _read_unit_property(unit, "TimeoutStopUSec")
+    if kill_mode not in ("control-group", "mixed") and (not timeout or _is_long_enough(timeout)):
         return None
-    detail = f"{unit} has KillMode={kill_mode} and the stop timeout {timeout}, so jobs may not save at a shutdown"
-    edit_command = " ".join(["systemctl", *scope, "edit", unit])
+    detail = (
+        f"{unit} has KillMode={kill_mode} and the stop timeout {timeout}, so systemd can kill jobs before they save"
+    )
+    edit_command = " ".join(["systemctl", *_build_scope_options(), "edit", unit])
     fix = f"set KillMode=process and TimeoutStopSec={UNIT_STOP_TIMEOUT_S} with `{edit_command}`"
     return DoctorCheck("shutdown", CheckStatus.WARNING, detail, fix)
 

@@ -20,6 +20,7 @@ def fakes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(systemd, "CGROUP_MEMBERSHIP", tmp_path / "cgroup")
     (tmp_path / "cgroup").write_text("0::/system.slice/node.service\n")
+    (tmp_path / "node.service.pid").write_text(str(os.getpid()))
     monkeypatch.delenv("MANAGERPID", raising=False)
     return install_fake_systemd(tmp_path)
 
@@ -106,10 +107,20 @@ async def test_doctor_checks_only_a_service(fakes, membership, unit):
     assert (await service.check_graceful_shutdown()).status == ("ok" if unit else "skipped")
 
 
+async def test_doctor_does_not_check_the_service_of_another_program(fakes):
+    (fakes / "node.service.pid").write_text(str(os.getppid()))
+    assert (await service.check_graceful_shutdown()).status == "skipped"
+
+
 @pytest.mark.parametrize("scope", ["", "user-"])
 @pytest.mark.parametrize(
     ("kill_mode", "timeout", "status"),
-    [("process", "2min", "ok"), ("control-group", "2min", "warning"), ("process", "5s", "warning")],
+    [
+        ("process", "2min", "ok"),
+        ("control-group", "2min", "warning"),
+        ("mixed", "2min", "warning"),
+        ("process", "5s", "warning"),
+    ],
 )
 async def test_doctor_checks_the_settings_of_the_unit(fakes, monkeypatch, scope, kill_mode, timeout, status):
     if scope:
