@@ -40,7 +40,7 @@ def run_diagnostic_checks(
         Option(
             "--test-gpus",
             help="Instead of the checks, run self-play, training and evaluation on each GPU of this machine, compare "
-            "the results with the CPU's, and print a report for a bug. Takes about a minute.",
+            "the results with the CPU's, and print a report for a bug. Takes a few minutes.",
         ),
     ] = False,
 ) -> None:
