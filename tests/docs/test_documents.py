@@ -41,7 +41,8 @@ NODE = "ringrift-node"
 TEST = re.compile(r"\b(tests/[\w/]+\.py)(?:::(\w+(?:::\w+)*))?")
 LINK = re.compile(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)")
 ENDPOINT = re.compile(r"\b(GET|HEAD|POST|PUT|DELETE) (/[\w/{}-]+(?:\.json)?)")
-PATH = re.compile(r"`(/(?!dev/)[a-z][\w/{}-]*)`")
+#: A path in backticks is an endpoint, unless it starts with one of these directories.
+PATH = re.compile(r"`(/(?!(?:dev|home|var|workspace)\b)[a-z][\w/{}-]*)`")
 METRIC = re.compile(r"\bringrift_[a-z_]+\b")
 INLINE = re.compile(r"`([^`]+)`")
 CODE = re.compile(r"\b([45]\d\d) `(\w+)`")
