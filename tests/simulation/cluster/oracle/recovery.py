@@ -151,7 +151,7 @@ class RecoveryOracle:
         # Any other self-play item serves as well as an interrupted one.
         lost_items = [item for item in ready_items if item.error_class == "lost" and item.spec.work_type != "selfplay"]
         interrupted_items = list(filter(is_stage_item, lost_items))
-        is_stopped = self._is_stopped(key, jobs)
+        is_stopped = self._is_stopped(key, jobs) and not self._waits_for_training_of_user(key, ready_items)
         if not is_stopped and not interrupted_items:
             return
         nodes = self._list_unreserved_nodes(key)
@@ -199,6 +199,17 @@ class RecoveryOracle:
         if now_ms <= max(self._delayed_until_ms.get(key, 0), self._transferred_at_ms.get(key, 0)):
             return False
         return not any(map(self._is_worth_waiting_for, jobs))
+
+    def _waits_for_training_of_user(self, key: str, ready_items: list[Work]) -> bool:
+        """A config runs one training job at a time, so the pipeline's item must wait for a user's running job."""
+        state = self._world.state
+        if not any(item.spec.work_type == "training" for item in ready_items):
+            return False
+        jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
+        training_jobs = (job for job in jobs if job.config == key and job.work_type == "training")
+        return any(
+            not is_pipeline_item(state.work[job.work]) and self._is_worth_waiting_for(job) for job in training_jobs
+        )
 
     def _is_worth_waiting_for(self, job: Job) -> bool:
         if not self._is_reachable(job.peer):
