@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from itertools import islice
 
-from statemachine.commands.origins import LOOP_PURPOSES, Creator, Purpose
+from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.origins import get_item_origin, was_created_by_request
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.eligibility import WHOLE_GPU_TYPES
@@ -16,9 +17,9 @@ MAX_EXAMINED = 64
 
 def is_interrupted(state: State, item: Work) -> bool:
     """Return whether a pending item of the pipeline has lost its node, or repeats the training of a generation."""
-    origin = item.origin
-    if not origin or origin.creator is not Creator.PIPELINE or not state.cluster.supports(JOB_REPLACEMENT):
+    if was_created_by_request(item) or not state.cluster.supports(JOB_REPLACEMENT):
         return False
+    origin = get_item_origin(item)
     if item.replacements and item.error_class == "lost":
         return origin.purpose in LOOP_PURPOSES and origin.purpose is not Purpose.SELFPLAY
     # The retries of a failing program must not stop self-play again and again.

@@ -52,14 +52,14 @@ def fill_node(needs: Needs, work_type: str = "selfplay") -> StateMachineCluster:
 
 def lose_node_of_item(cluster: StateMachineCluster, item: AddWork, *, has_started: bool = False) -> None:
     gpus = ("gpu0",) * cluster.state.resource_needs(item).gpus
-    cluster.apply_steps(join_gpu_node("lost"), item, assign_work("item", "lost", gpus))
+    cluster.apply_steps(join_gpu_node("lost"), item, assign_work(item.work, "lost", gpus))
     if has_started:
-        cluster.apply_steps(start_job("item"))
+        cluster.apply_steps(start_job(item.work))
     cluster.advance_time(cluster.state.timing.suspect_after_ms + 2_000, beating=("busy",))
-    job = cluster.job("item")
+    job = cluster.job(item.work)
     commands = [ReplaceJob(job.job, job.fence)] if has_started else replace_jobs_of_unreliable_nodes(cluster.state)
     cluster.apply_steps(*commands)
-    assert cluster.status("item") == "pending"
+    assert cluster.status(item.work) == "pending"
 
 
 def preempt_and_place(cluster: StateMachineCluster) -> set[str]:
@@ -142,3 +142,12 @@ def test_without_preemption_an_interrupted_item_gets_the_next_free_slot(work_typ
     cluster.apply_steps(fail_job("older", "stopped"))
     cluster.apply_steps(*place_work(cluster.state))
     assert cluster.job("item").peer == "busy"
+
+
+def test_a_training_item_from_before_stored_origins_also_stops_selfplay() -> None:
+    cluster = fill_node(SLOT)
+    spec = add_work("item", "training", needs=SLOT, priority=1)
+    item = replace(spec, work=f"training-{spec.config}-g1-0")
+    lose_node_of_item(cluster, item, has_started=True)
+    assert not cluster.state.work[item.work].origin
+    assert preempt_and_place(cluster) == {"newer"}
