@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
@@ -37,10 +38,19 @@ def is_healthy_gpu_node(world: World, name: str) -> bool:
     machine, peer = world.machines.get(name), world.state.peers[name]
     if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
         return False
-    if machine.disk.is_low:
+    if machine.disk.is_low or _is_suspended_with_full_disk(world, name):
         return False
     is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
     return is_available and len(peer.facts.gpus) > len(peer.gpu_drains)
+
+
+def _is_suspended_with_full_disk(world: World, name: str) -> bool:
+    """Inputs do not fit on a disk that is just above its threshold, so `docs/reference/scheduling.md` suspends it."""
+    if world.machines[name].disk.capacity_bytes is None:
+        return False
+    now_ms = world.state.now_ms
+    failures = list_active_start_failures(world.state.peers[name], now_ms)
+    return any(now_ms < node_backoff_end_ms(failure) for failure in failures)
 
 
 def is_node_idle(world: World, name: str) -> bool:
