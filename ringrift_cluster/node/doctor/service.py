@@ -29,7 +29,7 @@ async def check_graceful_shutdown() -> DoctorCheck:
     unit = systemd.find_own_service()
     # The node may be in another program's service, such as cron's. Without D-Bus, the main process is unknown.
     if not unit or await _read_unit_property(unit, "MainPID") not in ("", str(os.getpid())):
-        return DoctorCheck("shutdown", CheckStatus.SKIPPED, "the node is not a systemd service")
+        return DoctorCheck("shutdown", CheckStatus.SKIPPED, "the node is not the main process of a systemd service")
     if warning := await _check_unit_settings(unit):
         return warning
     if systemd.is_under_user_manager():

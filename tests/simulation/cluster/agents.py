@@ -24,7 +24,7 @@ from statemachine.types import Beat, JobProgress
 from statemachine.work.shared_memory import SHARED_MEMORY
 from tests.simulation.cluster.checkpoints import LOAD_ERROR, Checkpoints
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.inputs import Fetch, Inputs
+from tests.simulation.cluster.inputs import FETCH_FAILURE, Fetch, Inputs
 from tests.simulation.cluster.machines import Defect, Machine, Process
 from tests.simulation.cluster.outputs import SimulatedUploader
 from tests.simulation.cluster.programs import MEMORY_ERROR, START_ERROR, Programs, is_from_user
@@ -265,7 +265,7 @@ class Agents:
         """Return whether a job's inputs have arrived. Fail the job if an input cannot be fetched."""
         outcome = self.inputs.fetch(machine, job, self._world.state.work[job.work].reads)
         if outcome is Fetch.FAILED:
-            self.fail_job(machine, job, "infrastructure", "cannot fetch an input")
+            self.fail_job(machine, job, "infrastructure", FETCH_FAILURE)
         return outcome is Fetch.DONE
 
     def _release_unbuilt_job(self, machine: Machine, job: Job, version: str) -> None:

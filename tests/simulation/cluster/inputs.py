@@ -13,6 +13,7 @@ from tests.simulation.cluster.network import Delivery, Network
 from tests.simulation.cluster.world import World
 
 UNREACHABLE_MS = int(FetchTimeouts().unreachable_s * 1_000)
+FETCH_FAILURE = "cannot fetch an input"
 
 
 class Fetch(Enum):

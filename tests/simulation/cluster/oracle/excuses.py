@@ -7,8 +7,10 @@ from collections.abc import Iterable
 
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.query_results import Alarm
+from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.schema.work import Work
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
+from tests.simulation.cluster.inputs import FETCH_FAILURE
 from tests.simulation.cluster.machines import GANG_NETWORK
 from tests.simulation.cluster.programs import BREAKABLE_STAGES
 from tests.simulation.cluster.world import World
@@ -50,7 +52,10 @@ def _is_suspended_with_full_disk(world: World, name: str) -> bool:
         return False
     now_ms = world.state.now_ms
     failures = list_active_start_failures(world.state.peers[name], now_ms)
-    return any(now_ms < node_backoff_end_ms(failure) for failure in failures)
+    return any(
+        failure.work_type == ANY_WORK_TYPE and FETCH_FAILURE in failure.reason and now_ms < node_backoff_end_ms(failure)
+        for failure in failures
+    )
 
 
 def is_node_idle(world: World, name: str) -> bool:
