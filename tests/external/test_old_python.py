@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long("test-old-python")]
 def test_a_node_gets_its_own_interpreter_and_the_pinned_libraries(tmp_path: Path) -> None:
     programs = tmp_path / "system/bin"
     subprocess.run([PYTHON_310, "-m", "venv", "--without-pip", programs.parent], check=True)
-    for name in ("sh", "dirname", "readlink", "sleep"):
+    for name in ("sh", "dirname", "env", "readlink", "sleep"):
         (programs / name).symlink_to(str(shutil.which(name)))
     operator = Operator(tmp_path)
     try:
