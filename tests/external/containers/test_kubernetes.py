@@ -121,14 +121,15 @@ def test_a_rolling_update_replaces_every_pod_and_loses_no_work(cluster: Cluster,
 
 def test_all_voters_change_their_addresses_at_once(cluster: Cluster, terminal: Terminal) -> None:
     def list_addresses() -> set[str]:
-        return {pod["status"]["podIP"] for pod in list_pods(terminal, "voter").values()}
+        return {pod["status"].get("podIP", "") for pod in list_pods(terminal, "voter").values()}
 
     cluster_id = cluster.get("/status")["cluster_id"]
     followers = cluster.wait_for_followers(1)
     old_addresses = list_addresses()
-    terminal.run(f"{KUBECTL} delete pod {' '.join(VOTERS)} --now")
+    # kubectl can wait forever if a pod is recreated before kubectl has seen its deletion.
+    terminal.run(f"{KUBECTL} delete pod {' '.join(VOTERS)} --now --wait=false")
+    wait_for(lambda: not list_addresses() & old_addresses, "the end of the old pods")
     wait_for_new_voter_pods(cluster)
-    assert not list_addresses() & old_addresses
     cluster.complete_job("moved")
     assert cluster.get("/status")["cluster_id"] == cluster_id
     assert cluster.list_live_followers() == followers
