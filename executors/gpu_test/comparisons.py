@@ -44,6 +44,7 @@ TOLERANCES = {
         "policy_loss": Tolerance(0.005),
         "value_loss": Tolerance(0.005),
         "weight_change": Tolerance(0.35, measure_relative_distance),
+        "adamw_change": Tolerance(0.01, measure_relative_distance),
     },
     "evaluation": {"games": Tolerance(0), "score": Tolerance(0.1)},
 }

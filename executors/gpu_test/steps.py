@@ -19,6 +19,7 @@ from executors.workloads.evaluator import AsyncNetwork
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.optimizer import AdamW
 from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
 
 #: Two batches that are in flight together, as in a search. One of them needs padding.
@@ -26,6 +27,7 @@ INFERENCE_BATCHES = (256, 100)
 SELFPLAY_GAMES = 32
 #: The optimizer amplifies rounding errors, so more steps would need a wider tolerance.
 TRAINING_STEPS = 4
+ADAMW_WEIGHTS = 1_024
 GRADIENT_BATCH = 256
 MATCH_GROUPS = 200
 
@@ -118,7 +120,19 @@ class StepRunner:
             "policy_loss": float(metrics["validation_policy_loss"]),
             "value_loss": float(metrics["validation_value_loss"]),
             "weight_change": trained_weights - _read_compared_weights(self._model_file, game),
+            "adamw_change": self._compute_adamw_change(),
         }
+
+    def _compute_adamw_change(self) -> Array:
+        """Apply AdamW to fixed gradients. `weight_change` hides its faults, because it updates few weights."""
+        device = net.prepare(1, self.device)
+        weights = torch.zeros(ADAMW_WEIGHTS, device=device)
+        optimizer = AdamW([weights], weight_decay=0.01)
+        gradients = np.random.default_rng(self.seed).standard_normal((TRAINING_STEPS, ADAMW_WEIGHTS), dtype=np.float32)
+        for gradient in gradients:
+            weights.grad = torch.from_numpy(gradient).to(device)
+            optimizer.step(learning_rate=0.01)
+        return weights.cpu().numpy()
 
     def _compute_gradient(self) -> Array:
         """Return the gradient of one batch. The optimizer normalizes it, so the weights would hide a wrong scale."""
