@@ -3,9 +3,10 @@
 This module is sent to the machine with `on_machine` and uses only the standard library. It can also be run as a
 command, which installs into the environment of its own interpreter:
 
-    python -m ringrift_cluster.fleet.libraries install WHEEL [EXTRAS]
-    python -m ringrift_cluster.fleet.libraries gpu-torch     install only torch, and only on a machine with a GPU
-    python -m ringrift_cluster.fleet.libraries check-torch   fail if torch cannot use the GPUs of this machine
+    python -m ringrift_cluster.fleet.libraries extra NAME...           add extras, such as openspiel or workloads
+    python -m ringrift_cluster.fleet.libraries install WHEEL [EXTRAS]  install a wheel and its dependencies
+    python -m ringrift_cluster.fleet.libraries gpu-torch               install torch if this machine has a GPU
+    python -m ringrift_cluster.fleet.libraries check-torch             fail if torch cannot use this machine's GPUs
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ import hashlib
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 import zipfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib.metadata import Distribution
 from pathlib import Path
@@ -48,6 +50,8 @@ PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 #: Free space that an installation needs, including the downloads.
 BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_500 * 10**6, 9_000 * 10**6
+#: Matches a requirement in a package's metadata that belongs to an extra. The first group keeps any other marker.
+_EXTRA_REQUIREMENT = re.compile(r"""(.+?)(?:;| and) extra == ['"](.+)['"]""")
 _CHECK_CUDA = (
     "import sys, torch; "
     "torch.cuda.is_available() or sys.exit(f'torch {torch.__version__} (CUDA {torch.version.cuda}) finds no GPU')"
@@ -66,6 +70,10 @@ _IGNORED_VARIABLES = frozenset(
 )
 
 
+class CpuBuildUnavailable(ServiceFailed):
+    """Neither pip's configured index nor PyTorch's index has supplied the CPU build of torch."""
+
+
 def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
     """Return the properties of a wheel that determine which dependencies are installed."""
     metadata = next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
@@ -75,6 +83,11 @@ def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
 
 def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
     return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
+
+
+def _find_pinned_torch_version(pins: str) -> str:
+    pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
+    return pinned_torch[1] if pinned_torch else TORCH_VERSION
 
 
 def _remove_ignored_variables(variables: Mapping[str, str]) -> dict[str, str]:
@@ -128,8 +141,7 @@ class VirtualEnvironment:
         extras = extras or record.get("extras", "")
         with zipfile.ZipFile(wheel_path) as wheel:
             requirements, pins = {**read_wheel_requirements(wheel), "extras": extras}, _read_pinned_versions(wheel)
-        pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
-        version = pinned_torch[1] if pinned_torch else TORCH_VERSION
+        version = _find_pinned_torch_version(pins)
         needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
         build = self.select_torch_build() if needs_torch else None
         lacks_torch = needs_torch and not self._has_suitable_torch(version, build)
@@ -139,13 +151,85 @@ class VirtualEnvironment:
             self._create_if_missing()
             self._mark_incomplete(record)
             if lacks_torch and build is not None:
-                self.install_torch(build, version)
+                self._install_torch_or_accept_pypi_build(build, version)
             constraints = self._path / "constraints.txt"
             constraints.write_text(pins, encoding="utf-8")
             self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
             publish_directory(self._path, marker=self._record_path, content=json.dumps(requirements).encode())
         if build is not None:
             self.verify_torch_can_use_gpus(build)
+
+    def install_extras(self, extras: Sequence[str], pins_path: Path) -> None:
+        """Add extras to the installed release, with the torch build that suits this machine."""
+        requirements = self._list_requirements_of_extras(extras)
+        build = self._install_torch_for_extras(pins_path) if TORCH_EXTRAS.intersection(extras) else None
+        # This step also installs the dependencies of torch, including the CUDA libraries.
+        self._pip_install("-c", str(pins_path), *requirements)
+        if build is not None:
+            self.verify_torch_can_use_gpus(build)
+        torch_note = f", with torch for {'CPUs' if build is CPU_BUILD else 'GPUs'}" if build else ""
+        self._report(f"installed {', '.join(extras)}{torch_note}; restart any node that runs in this environment")
+
+    def install_gpu_torch(self, pins_path: Path) -> None:
+        """Install torch and its CUDA libraries if this machine has a GPU. The release need not be installed."""
+        build = self.select_torch_build()
+        if build is None or build is CPU_BUILD:
+            return
+        self.install_torch(build)
+        self._pip_install("-c", str(pins_path), "torch")
+
+    def _list_requirements_of_extras(self, extras: Sequence[str]) -> list[str]:
+        """Read the requirements from the installed release, so that pip never looks for the release on an index."""
+        release = self._find_installed_package("ringrift_cluster")
+        if release is None:
+            raise ServiceFailed(
+                f"ringrift-cluster is not installed in {self._path}; activate its virtual environment, or run "
+                "`pip install .` in the clone first"
+            )
+        requirements_by_extra: dict[str, list[str]] = {}
+        for requirement in release.requires or ():
+            if match := _EXTRA_REQUIREMENT.fullmatch(requirement):
+                requirements_by_extra.setdefault(match[2], []).append(match[1])
+        for extra in extras:
+            if extra not in requirements_by_extra:
+                raise ServiceFailed(f"unknown extra {extra!r}; specify one of {', '.join(requirements_by_extra)}")
+        return [requirement for extra in extras for requirement in requirements_by_extra[extra]]
+
+    def _install_torch_for_extras(self, pins_path: Path) -> TorchBuild | None:
+        """Install torch without its dependencies, and return its build. Never fall back to a CUDA build."""
+        if sys.platform == "darwin":
+            # PyPI's torch for macOS has no CUDA libraries, and is the only build.
+            return CPU_BUILD
+        version = _find_pinned_torch_version(pins_path.read_text(encoding="utf-8"))
+        build = self.select_torch_build()
+        if self._has_suitable_torch(version, build):
+            return build
+        if build is None:
+            raise ServiceFailed(
+                "cannot choose a build of torch, because nvidia-smi does not report the GPUs; repair the NVIDIA driver "
+                "and repeat this command, or repeat it with CUDA_VISIBLE_DEVICES=-1 to install the CPU build"
+            )
+        torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
+        require_free_disk_space(self._path, torch_bytes, alternative="use a virtual environment on another disk")
+        try:
+            self.install_torch(build, version)
+        except CpuBuildUnavailable as error:
+            pypi_command = shlex.join([self._python, "-m", "pip", "install", "-c", str(pins_path), "torch"])
+            raise ServiceFailed(
+                f"this machine has no GPU, and the CPU build of torch {version} could not be installed from pip's "
+                f"index or from {build.index_url}. PyPI has only the CUDA build, which also runs on CPUs but needs "
+                f"{CUDA_TORCH_BYTES // 10**9} GB of disk space. Make that URL reachable, or install PyPI's build with "
+                f"the following command. Then repeat this command.\n\n    {pypi_command}"
+            ) from error
+        return build
+
+    def _install_torch_or_accept_pypi_build(self, build: TorchBuild, version: str) -> None:
+        """Leave torch to the installation of the dependencies if no CPU build is available."""
+        try:
+            self.install_torch(build, version)
+        except CpuBuildUnavailable:
+            self._report(f"{build.index_url} is not reachable; installing PyPI's torch, which is larger")
+            require_free_disk_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
 
     def unregister_damaged_packages(self) -> bool:
         """Make the next `install` replace the packages that have lost data. Return whether anything was damaged."""
@@ -191,7 +275,7 @@ class VirtualEnvironment:
         if self._has_suitable_torch(version, build):
             return
         self._report(f"installing torch {version} ({build.name})")
-        old_torch = self._find_installed_torch()
+        old_torch = self._find_installed_package("torch")
         old_cuda_packages = build.list_conflicting_packages(old_torch.requires or ()) if old_torch else []
         # With ===, an installed build with a local label such as +cpu does not satisfy the requirement.
         requirement = f"torch==={version}" if build.is_on_pypi else f"torch=={version}+{build.name}"
@@ -199,18 +283,17 @@ class VirtualEnvironment:
             # Try pip's configured index first, because it may be the only reachable one.
             self._pip_install("--no-deps", requirement)
         except ServiceFailed:
+            self._report(f"pip's configured index did not supply this build; trying {build.index_url}")
             try:
                 from_index = ("--timeout", "20", "--retries", "1", "--index-url", build.index_url)
                 self._pip_install("--no-deps", *from_index, f"torch=={version}+{build.name}")
             except ServiceFailed as error:
-                if build is not CPU_BUILD:
-                    raise ServiceFailed(
-                        f"the GPUs need torch {version}+{build.name}, which could not be installed; make "
-                        f"{build.index_url} reachable, or add a mirror of it to pip's configuration: {error}"
-                    ) from error
-                self._report(f"{build.index_url} is not reachable; installing PyPI's torch, which is larger")
-                require_free_disk_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
-                return
+                if build is CPU_BUILD:
+                    raise CpuBuildUnavailable(str(error)) from error
+                raise ServiceFailed(
+                    f"the GPUs need torch {version}+{build.name}, which could not be installed; make "
+                    f"{build.index_url} reachable, or add a mirror of it to pip's configuration: {error}"
+                ) from error
         if old_cuda_packages:
             self._run_pip("uninstall", "--yes", *old_cuda_packages)
 
@@ -230,14 +313,14 @@ class VirtualEnvironment:
 
     def _has_suitable_torch(self, version: str, build: TorchBuild | None) -> bool:
         """Return whether a suitable torch is installed. Without a GPU every build is suitable."""
-        torch = self._find_installed_torch()
+        torch = self._find_installed_package("torch")
         installed, _, label = torch.version.partition("+") if torch else ("", "", "")
         if build is None or build is CPU_BUILD:
             return installed == version
         return installed == version and (label == build.name or (not label and build.is_on_pypi))
 
-    def _find_installed_torch(self) -> Distribution | None:
-        return next(map(Distribution.at, self._path.glob("lib/python3*/site-packages/torch-*.dist-info")), None)
+    def _find_installed_package(self, name: str) -> Distribution | None:
+        return next(map(Distribution.at, self._path.glob(f"lib/python3*/site-packages/{name}-*.dist-info")), None)
 
     def _create_if_missing(self) -> None:
         if (self._path / "bin" / "pip").exists():
@@ -259,12 +342,14 @@ def _main(arguments: list[str]) -> None:
         sys.stderr.write(f"{line}\n")
 
     environment = VirtualEnvironment(Path(sys.prefix), os.environ.get("CUDA_VISIBLE_DEVICES"), report)
+    pins_path = Path(__file__).parents[2] / PINS_FILE
     match arguments:
+        case ["extra", *names] if names:
+            environment.install_extras(",".join(names).lower().split(","), pins_path)
         case ["install", wheel, *extras]:
             environment.install(Path(wheel), ",".join(extras))
         case ["gpu-torch"]:
-            if (build := environment.select_torch_build()) and build is not CPU_BUILD:
-                environment.install_torch(build)
+            environment.install_gpu_torch(pins_path)
         case ["check-torch"]:
             if build := environment.select_torch_build():
                 environment.verify_torch_can_use_gpus(build)

@@ -138,12 +138,12 @@ def write_installed_file(path: Path, data: bytes, mode: int = 0o600) -> bool:
     return True
 
 
-def require_free_disk_space(folder: Path, required_bytes: int) -> None:
+def require_free_disk_space(folder: Path, required_bytes: int, alternative: str = "specify another --dir") -> None:
     """Raise ServiceFailed if a directory has less than `required_bytes` of free space."""
     if (free := shutil.disk_usage(folder).free) < required_bytes:
         raise ServiceFailed(
             f"{folder} has {free // 10**6} MB free, but this installation needs {required_bytes // 10**6} MB;"
-            " free some disk space or specify another --dir"
+            f" free some disk space or {alternative}"
         )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import platform
+import shlex
 import shutil
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from types import SimpleNamespace
 
 import pip
 import pytest
+from packaging.requirements import Requirement
 
 from executors.machine import torch_builds
 from executors.machine.torch_builds import TORCH_VERSION
@@ -25,6 +27,8 @@ from ringrift_cluster.fleet.node_service import ServiceFailed
 from tests.support.messages import raises_with
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
+PINS = (Path(__file__).parents[3] / "constraints.txt").read_text()
+PINNED_NUMPY = PINS.partition("\nnumpy==")[2].split()[0]
 FAKE_TORCH = """
 import os, types
 __version__ = "simulated"
@@ -183,6 +187,128 @@ def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
     with pytest.raises(ServiceFailed, match=message):
         VirtualEnvironment(tmp_path / "env", None).install(release, "workloads")
     assert not (tmp_path / "env").exists()
+
+
+class UserEnvironment:
+    """A virtual environment after `pip install .`, on which a user runs the module as a command."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        lend_pip(directory / "env")
+        (self._site,) = directory.glob("env/lib/python3*/site-packages")
+        requirements = ("torch>=2; extra == 'openspiel'", "numpy; (python_version > '3') and extra == 'openspiel'")
+        metadata = "".join(f"Requires-Dist: {line}\n" for line in (*requirements, "absent; extra == 's3'"))
+        self.unpack(publish(directory / "clone", "ringrift-cluster", "1", metadata))
+
+    def unpack(self, wheel_path: Path) -> None:
+        shutil.unpack_archive(wheel_path, self._site, "zip")
+
+    def run(self, *arguments: str) -> None:
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            monkeypatch.setattr(sys, "prefix", str(self._directory / "env"))
+            libraries._main(list(arguments))
+
+    def list_libraries(self) -> set[str]:
+        return {path.stem for path in self._site.glob("*.dist-info")} - {"ringrift_cluster-1"}
+
+
+@pytest.fixture
+def user_environment(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> UserEnvironment:
+    for version in (PINNED_NUMPY, "99.0"):
+        publish(tmp_path / "pypi", "numpy", version)
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    return UserEnvironment(tmp_path)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("driver", "gpu_libraries"),
+    [
+        ("580.65", {f"torch-{TORCH_VERSION}", "nvidia_cudnn_cu13-1"}),
+        ("570.148", {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}),
+    ],
+)
+def test_an_extra_replaces_the_cpu_build_with_a_working_gpu_build(
+    user_environment: UserEnvironment,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    driver: str,
+    gpu_libraries: set[str],
+) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", driver, "8.9")
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    user_environment.run("extra", "openspiel")
+    assert user_environment.list_libraries() == {f"torch-{TORCH_VERSION}+cpu", f"numpy-{PINNED_NUMPY}"}
+
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES")
+    user_environment.run("extra", "openspiel")
+    assert user_environment.list_libraries() == {*gpu_libraries, f"numpy-{PINNED_NUMPY}"}
+
+    monkeypatch.setenv("GPU_DENIED", "1")
+    with pytest.raises(ServiceFailed, match="GPU"):
+        user_environment.run("extra", "openspiel")
+
+
+@pytest.mark.system
+def test_without_a_gpu_the_cuda_build_is_installed_only_deliberately(
+    user_environment: UserEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    shutil.rmtree(tmp_path / "cpu")
+    with raises_with(ServiceFailed, libraries.CUDA_TORCH_BYTES // 10**9) as failure:
+        user_environment.run("extra", "openspiel")
+    assert user_environment.list_libraries() == set()
+
+    suggested_command = str(failure.value).splitlines()[-1]
+    subprocess.run(shlex.split(suggested_command), check=True)
+    user_environment.run("extra", "openspiel")
+    assert user_environment.list_libraries() >= {f"torch-{TORCH_VERSION}", f"numpy-{PINNED_NUMPY}"}
+
+
+@pytest.mark.system
+def test_a_fleet_node_without_a_cpu_build_gets_the_build_of_pypi(release: Path, tmp_path: Path) -> None:
+    shutil.rmtree(tmp_path / "cpu")
+    lend_pip(tmp_path / "env")
+    VirtualEnvironment(tmp_path / "env", "", lambda line: None).install(release, "workloads")
+    assert [path.stem for path in tmp_path.glob("env/lib/*/*/torch-*")] == [f"torch-{TORCH_VERSION}"]
+
+
+@pytest.mark.system
+def test_gpu_torch_installs_the_cuda_libraries(user_environment: UserEnvironment, tmp_path: Path) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", "570.148", "8.9")
+    user_environment.run("gpu-torch")
+    assert user_environment.list_libraries() == {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+
+
+@pytest.mark.parametrize(
+    ("extra", "gpus", "free_bytes", "value"),
+    [
+        ("openspeil", ["8.9"], 10**11, "openspeil"),
+        ("openspiel", [], 10**11, "nvidia-smi"),
+        ("openspiel", ["8.9"], libraries.CPU_TORCH_BYTES, libraries.CUDA_TORCH_BYTES // 10**6),
+    ],
+)
+def test_an_unknown_extra_a_failed_driver_or_a_small_disk_installs_nothing(
+    user_environment: UserEnvironment,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    extra: str,
+    gpus: list[str],
+    free_bytes: int,
+    value: object,
+) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", "580.65", *gpus)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+    with raises_with(ServiceFailed, value):
+        user_environment.run("extra", extra)
+    assert user_environment.list_libraries() == set()
+
+
+def test_the_extras_of_the_real_release_name_only_other_packages() -> None:
+    requirements = VirtualEnvironment(Path(sys.prefix), None)._list_requirements_of_extras(["openspiel"])
+    names = {Requirement(requirement).name for requirement in requirements}
+    assert names >= {"torch", "onnxruntime", "open-spiel"}
+    assert "ringrift-cluster" not in names
 
 
 def test_a_release_carries_the_tested_versions() -> None:
