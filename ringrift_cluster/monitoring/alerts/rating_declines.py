@@ -45,7 +45,8 @@ def find_rating_decline(
     champion = ratings.get(_find_latest_measured_champion(results, periods))
     if champion is None:
         return None
-    recent_models = {period.model for period in periods[find_position_at(periods, now_ms - DAY_MS) :]}
+    first_position = max(find_position_at(periods, now_ms - DAY_MS), _find_position_of_last_rollback(periods))
+    recent_models = {period.model for period in periods[first_position:]}
     rivals = [ratings[model] for model in recent_models & ratings.keys()]
     _, _, settings = champion.participant.partition("@")
     stronger_rivals = [
@@ -62,6 +63,11 @@ def find_rating_decline(
         if (difference := differences.get(rival.participant)) and _is_significant(difference, len(rivals) - 1)
     ]
     return max(declines, default=None)
+
+
+def _find_position_of_last_rollback(periods: Periods) -> int:
+    """Return 0 without a rollback. A rollback is a choice among the earlier champions, so they are no longer rivals."""
+    return max((position for position, period in enumerate(periods) if period.cause in ROLLBACK_CAUSES), default=0)
 
 
 def _is_significant(difference: Ranking, comparisons: int) -> bool:

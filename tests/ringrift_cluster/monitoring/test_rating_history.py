@@ -15,6 +15,7 @@ from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.rating_revision import Moment, revise_rating_samples
 from ringrift_cluster.monitoring.ratings import RatingCache
 from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import RollbackModel
 from statemachine.models.registry import UNGATED
 from tests.statemachine.champions.test_periods import promote, start_cluster
 from tests.support.memory_replica import MemoryReplica
@@ -103,6 +104,16 @@ async def test_a_clearly_weaker_champion_raises_an_alert_however_uncertain_the_b
     assert 100 in numbers_in(alert.sentence)
     promote(cluster, "d", UNGATED)
     assert len((await record_minute(cluster, tmp_path / "history.sqlite")).alerts) == 1, "d has not played yet"
+
+
+async def test_a_rollback_to_a_weaker_champion_raises_no_alert_but_a_later_decline_does(tmp_path: Path) -> None:
+    cluster = train_champions({"a": 500, "b": 320, "c": 320})
+    cluster.apply_steps(RollbackModel(config=CONFIG, model=digest_of("b"), previous=digest_of("c"), reason="a test"))
+    assert (await record_minute(cluster, tmp_path / "history.sqlite")).alerts == ()
+    promote(cluster, "x", UNGATED)
+    cluster.apply_steps(RecordMatch("loss", CONFIG, build_pair_result(participant("b"), participant("x"), 20)))
+    (alert,) = (await record_minute(cluster, tmp_path / "history.sqlite")).alerts
+    assert alert.kind == "strength_falling"
 
 
 @pytest.mark.parametrize(("pairs", "pairs_won"), [(500, 320), (500, 240), (10, 3)], ids=["rise", "small", "uncertain"])
