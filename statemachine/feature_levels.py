@@ -361,3 +361,5 @@ AUTOMATIC_DEPTH = 7
 MATURE_BATCHES = 7
 #: A config's totals count its imported games separately.
 IMPORTED_GAME_COUNTS = 7
+#: The leader reports its wall clock, and the state records the periods in which the cluster clock stood still.
+CLOCK_GAPS = 7

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 import statemachine.artifacts.imported_models
 import statemachine.artifacts.registry
 import statemachine.artifacts.removals
+import statemachine.cluster.clock_gaps
 import statemachine.deletion.resources
 import statemachine.evaluation.gauntlets
 import statemachine.evaluation.matches

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from msgspec import Struct
 
+from statemachine.clock import ClockGap
 from statemachine.errors import Result
 from statemachine.types import VoterInfo
 
@@ -125,6 +126,8 @@ class ReplicaStatus:
     refused: Mapping[str, str] = field(default_factory=dict)
     #: Whether the node has begun to shut down or restart. Only the API sets this value.
     stopping: bool = False
+    #: The periods in which the cluster clock stood still, oldest first. Only the API sets this value.
+    clock_gaps: tuple[ClockGap, ...] = ()
 
     @property
     def votes(self) -> bool:

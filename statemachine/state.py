@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine import settings as st
+from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
@@ -127,6 +128,12 @@ class State:
     def now_ms(self) -> int:
         """The cluster clock."""
         return self.cluster.clock_ms
+
+    @property
+    def clock(self) -> ClusterClock:
+        """The cluster clock with its recorded gaps, for ages in real time."""
+        cluster = self.cluster
+        return ClusterClock(cluster.clock_ms, cluster.wall_clock.gaps if cluster.wall_clock else ())
 
     @property
     def is_paused(self) -> bool:

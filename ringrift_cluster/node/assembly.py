@@ -19,6 +19,7 @@ from ringrift_cluster.connections.cross_site import build_accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.controllers.health.voter_connections import report_voter_connections_forever
 from ringrift_cluster.controllers.manager import ControllerManager
+from ringrift_cluster.controllers.wall_time import report_wall_time_forever
 from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, rejoin
 from ringrift_cluster.node.announcements import announce_events
@@ -115,6 +116,7 @@ class NodeAssembly:
         yield NodeComponent(metrics=replica.counters.metrics)
         yield SupervisedTask("heartbeats", heartbeats.run)
         yield SupervisedTask("voter connections", partial(report_voter_connections_forever, replica))
+        yield SupervisedTask("wall time", partial(report_wall_time_forever, replica, services.wall_ms))
         yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
         yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")

@@ -219,11 +219,14 @@ class ProposalQueue:
         return InFlightLogEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
 
     def next_entry_timestamp_ms(self, term: int, now: float) -> int:
-        """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term."""
+        """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term.
+
+        The timestamps start at 1, which places every entry of the term after a gap of the cluster clock.
+        """
         if self._clock_term != term:
             self._clock_term, self._clock_started_at = term, now
         self._stamped_at = now
-        return int((now - self._clock_started_at) * 1000)
+        return 1 + int((now - self._clock_started_at) * 1000)
 
     def mark_entry_appended(self, index: int, entry: InFlightLogEntry) -> None:
         """Record that the entry was appended to the log at `index`."""

@@ -50,11 +50,15 @@ def advance_clock(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
 
     A timestamp from an older term is ignored. The first timestamp of a term does not advance the clock, because the
     clock stops while there is no leader. One step is at most `MAX_STEP_MS`.
+
+    In a cluster that records the gaps of its clock, the first timestamp advances the clock by up to 1 ms, so that the
+    entries before and after a gap have different times.
     """
     if term < cluster.clock_term:
         return cluster
     if term > cluster.clock_term:
-        return replace(cluster, clock_term=term, clock_elapsed_ms=elapsed_ms)
+        first_step = min(elapsed_ms, 1) if cluster.wall_clock else 0
+        return replace(cluster, clock_ms=cluster.clock_ms + first_step, clock_term=term, clock_elapsed_ms=elapsed_ms)
     step = elapsed_ms - cluster.clock_elapsed_ms
     if step <= 0:
         return cluster

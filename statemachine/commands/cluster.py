@@ -7,8 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL
-from statemachine.types import Id, Scope, Short, VoterInfo
+from statemachine.feature_levels import BASE_LEVEL, CLOCK_GAPS
+from statemachine.types import Id, Natural, Scope, Short, VoterInfo
 
 
 class ChangeSetting(BaseCommand, frozen=True, tag="setting.change"):
@@ -71,3 +71,16 @@ class RecordAuditEvent(BaseCommand, frozen=True, tag="audit.record"):
     by: Short
     act: Short
     target: Short = ""
+
+
+class RecordWallTime(BaseCommand, frozen=True, tag="cluster.wall_time"):
+    """Record the time on the leader's wall clock, which shows how long the cluster clock has stood still."""
+
+    required_level = CLOCK_GAPS
+    required_scope = Scope.ADMIN
+    feature = None
+
+    #: Unix milliseconds.
+    wall_ms: Natural
+    #: The last cluster time before the clocks moved apart.
+    stopped_at_ms: Natural

@@ -6,9 +6,28 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, PROGRESS_TIMES, SPARE_GAMES
+from statemachine.clock import ClockGap
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    CLOCK_GAPS,
+    EARLIER_CLUSTER_IDS,
+    ORPHAN_ORIGINS,
+    PROGRESS_TIMES,
+    SPARE_GAMES,
+)
 from statemachine.types import VoterInfo
 from statemachine.versioned_structs import SinceLevel
+
+
+class WallClock(Struct, frozen=True, gc=False):
+    """How the cluster clock relates to the wall clocks of the leaders."""
+
+    #: The last recorded wall time, in Unix milliseconds, minus the cluster time of that record.
+    offset_ms: int
+    #: How far the wall clock has stepped back without a gap that explains the step.
+    setback_ms: int = 0
+    #: The periods in which the cluster clock stood still, oldest first.
+    gaps: tuple[ClockGap, ...] = ()
 
 
 class Cluster(Struct, frozen=True, gc=False):
@@ -37,6 +56,8 @@ class Cluster(Struct, frozen=True, gc=False):
     resumed_at_ms: Annotated[int | UnsetType, SinceLevel(PROGRESS_TIMES)] = UNSET
     #: Whether games get a spare copy by default. Set when the cluster is created, so an upgrade does not change it.
     has_spare_games: Annotated[bool | UnsetType, SinceLevel(SPARE_GAMES)] = UNSET
+    #: Unset until a leader has reported its wall clock.
+    wall_clock: Annotated[WallClock | UnsetType, SinceLevel(CLOCK_GAPS)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""

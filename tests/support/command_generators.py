@@ -34,6 +34,7 @@ from statemachine.commands.cluster import (
     PauseCluster,
     RaiseFeatureLevel,
     RecordAuditEvent,
+    RecordWallTime,
 )
 from statemachine.commands.configs import (
     ChangeConfig,
@@ -134,6 +135,7 @@ from statemachine.commands.work import (
 from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
+    CLOCK_GAPS,
     CONFIG_CONTROLS,
     DISCONNECTED_VOTERS,
     FAILING_TASKS,
@@ -692,6 +694,11 @@ def _connections(state: State, rng: random.Random) -> Iterator[Command]:
             yield ReportPeerConnection(node.peer, node.incarnation, disconnected=False)
 
 
+def _wall_times(state: State, rng: random.Random) -> Iterator[Command]:
+    if state.cluster.supports(CLOCK_GAPS):
+        yield RecordWallTime(state.now_ms + rng.randrange(100_000), rng.randrange(state.now_ms + 1_000))
+
+
 def _reviews(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(NODE_REVIEWS):
         return
@@ -786,6 +793,7 @@ LEVEL_4_MAKERS = (
     _reviews,
     _trends,
     _uncertain_losses,
+    _wall_times,
     _windows,
     generate_command_runs,
     gang_commands,

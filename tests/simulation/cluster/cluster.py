@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from ringrift_cluster.controllers.manager import STALE_STATE_CODES
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.controllers.wall_time import WallTimeReporter
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry, encode_entry
@@ -26,6 +27,9 @@ VOTER = VoterInfo("voter", "voter:8771")
 PROPOSAL_COMMANDS = 2
 #: A log entry advances the cluster clock by at most this time.
 TICK_MS = 2_000
+FIRST_WALL_MS = 1_800_000_000_000
+#: The real time without a leader before each term. The terms take these values in turn.
+OUTAGES_MS = (1_500, 40_000, 9 * 3_600_000, 700, 600_000)
 
 
 class SimulatedCluster(Fleet):
@@ -37,6 +41,11 @@ class SimulatedCluster(Fleet):
         self.cluster_id = self._new_id()
         self.earlier_ids: list[str] = []
         self.term = 1
+        #: The true time, which also passes while the cluster has no leader.
+        self.wall_ms = FIRST_WALL_MS
+        #: Whether the leader has yet to compare its wall clock with the cluster clock.
+        self.has_just_elected = False
+        self._wall_time_reporter = WallTimeReporter()
         self._passes = 0
         #: A replica that loaded a snapshot, and has applied every entry since.
         self._follower: StateMachine | None = None
@@ -73,6 +82,7 @@ class SimulatedCluster(Fleet):
 
     def apply_encoded(self, commands: list[bytes], step_ms: int = 0) -> list[Result]:
         self.elapsed_ms += step_ms
+        self.wall_ms += step_ms
         index = self.machine.index + 1
         entry = decode_entry(encode_entry(self.term, self.elapsed_ms, commands))
         results = self.machine.apply(index, self.term, entry)
@@ -95,7 +105,9 @@ class SimulatedCluster(Fleet):
 
     def advance_clock(self) -> None:
         for _ in range(STEP_MS // TICK_MS):
-            self.apply_encoded([], TICK_MS)
+            reports = self._wall_time_reporter.plan_report(self.state, self.wall_ms)
+            self.apply_encoded([encode_command(report) for report in reports], TICK_MS)
+        self.has_just_elected = False
 
     def run_controllers(self) -> None:
         """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
@@ -140,6 +152,8 @@ class SimulatedCluster(Fleet):
     def _elect_leader(self) -> None:
         self.proposals_until_failover = None
         self.term += 1
+        self.wall_ms += OUTAGES_MS[self.term % len(OUTAGES_MS)]
+        self.has_just_elected = True
         self.elapsed_ms = 0
         self.apply()
 

@@ -50,6 +50,8 @@ class Rule(StrEnum):
     VERDICTS = "verdicts"
     #: The stored periods as champion are the ones that happened.
     HISTORY = "history"
+    #: Ages are real time, although the cluster clock stands still in elections, stops and restores.
+    AGES = "ages"
     #: A job gets the GPU that it requires, and corrected requirements reach the pipeline's items.
     REQUIREMENTS = "requirements"
     #: An item neither returns to a node that lacks the shared memory for it, nor loses an attempt there.

@@ -18,6 +18,7 @@ from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
 from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.oracle.ages import AgeOracle
 from tests.simulation.cluster.oracle.alerts import AlertsOracle
 from tests.simulation.cluster.oracle.announcements import AnnouncementOracle
 from tests.simulation.cluster.oracle.champions import ChampionOracle
@@ -110,6 +111,7 @@ class Simulation:
         self._pacing = PacingOracle(world, training)
         self._idleness = IdlenessOracle(world)
         SurplusOracle(world)
+        self._ages = AgeOracle(world)
         self._alerts = AlertsOracle(world)
         self._announcements = AnnouncementOracle(world)
         self._stalls = StallOracle(world)
@@ -136,6 +138,7 @@ class Simulation:
         self.administrator.consent_observers.append(self._files.observe_consent)
         self.administrator.restore_observers += [
             training.observe_restore,
+            self._ages.observe_restore,
             self._files.observe_restore,
             self._checkpoints.observe_restore,
             self._champions.observe_restore,
@@ -239,6 +242,7 @@ class Simulation:
         self.pilots.check_step()
         self._stalls.observe_step()
         if world.is_due_every(minutes=5):
+            self._ages.check_ages()
             self._champions.check_periods()
             self._requirements.check_pending_items()
             self._handle_alerts(collect_all_alerts(world.state))
