@@ -96,6 +96,13 @@ def open_view(page: Page, url: str, view: str) -> None:
     page.wait_for(f"{DIALOG} .body > *" if is_dialog else f"#{view_name}.view > :nth-child(2)")
 
 
+def test_the_voters_table_fits_a_phone(page: Page, url: str, phone: None) -> None:
+    page.open(f"{url}#cluster")
+    page.wait_for("#voters tbody tr")
+    script = "const box = document.querySelector('#voters .scroll'); return box.scrollWidth - box.clientWidth"
+    assert page.run_script(script) == 0
+
+
 def test_every_view_works_under_a_path_prefix_on_a_phone_with_unusual_names(
     page: Page, url: str, unprefixed_paths: list[str], phone: None
 ) -> None:
