@@ -48,8 +48,10 @@ from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.relay.server import TunnelServer
+from statemachine.clock import ClusterClock
+from statemachine.cluster.clock_gaps import add_wall_time, measure_offset_change_ms
 from statemachine.query_results import Alarm
-from statemachine.replica import Replica, ReplicaStatus
+from statemachine.replica import STALE_VIEW_MS, Replica, ReplicaStatus
 from statemachine.state import State
 from statemachine.types import Beat
 
@@ -249,8 +251,25 @@ class Services:
         return AlertSummary(summary.stalled, (*health_alerts, *summary.alerts, *self.trends()))
 
     def get_replica_status(self) -> ReplicaStatus:
-        """Return the status of the replica, and whether its process is stopping."""
-        return replace(self.replica.status(), stopping=self.process.closing())
+        """Return the status of the replica, the gaps of the cluster clock, and whether the process is stopping."""
+        return replace(self.replica.status(), stopping=self.process.closing(), clock_gaps=self.read_clock().gaps)
+
+    def read_clock(self) -> ClusterClock:
+        """Return the cluster clock with its gaps, including a current gap that no leader has recorded yet."""
+        status = self.replica.status()
+        state = self.replica.live_state()
+        if state is None:
+            return ClusterClock(status.clock_ms)
+        cluster = state.cluster
+        known = cluster.wall_clock
+        if not known:
+            return ClusterClock(cluster.clock_ms)
+        # A node that follows a leader does not consult its own wall clock, which may differ from the leader's.
+        follows_leader = status.role != "leader" and status.leader_id and status.contact_age_ms <= STALE_VIEW_MS
+        wall_ms = self.wall_ms()
+        if not follows_leader and measure_offset_change_ms(known, cluster.clock_ms, wall_ms) > 0:
+            known = add_wall_time(known, cluster.clock_ms, wall_ms, stopped_at_ms=cluster.clock_ms)
+        return ClusterClock(cluster.clock_ms, known.gaps)
 
     def get_leader_http_address(self) -> str | None:
         """Return the HTTP address of the current leader, or None if it is unknown."""

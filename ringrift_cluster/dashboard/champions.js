@@ -1,5 +1,6 @@
 // Summarizes each config's periods as champion, and the Elo gained in the last 24 hours.
 
+import { computeAgeMs } from "./polling.js";
 import { capitalize, formatDuration, formatRating, join, spellNumber } from "./text.js";
 
 // The server's 24 hours and the browser's latest status can be a poll apart.
@@ -40,19 +41,19 @@ export function championHistory(name, { periods = [], day_change: change } = {},
 /**
  * Describe the period that the gain covers: "since yesterday", or a shorter period if all champions are more recent.
  */
-export function describePeriod(histories, nowMs) {
-  const longestMs = Math.max(...histories.map((history) => nowMs - history.sinceMs));
+export function describePeriod(histories) {
+  const longestMs = Math.max(...histories.map((history) => computeAgeMs(history.sinceMs)));
   return longestMs >= DAY_MS ? "since yesterday" : `in the last ${formatDuration(longestMs)}`;
 }
 
 /** Return a heading that states whether the champions are getting stronger. */
-export function progressHeading(histories, nowMs) {
+export function progressHeading(histories) {
   const rated = histories.filter((history) => history.champion);
   if (!histories.length) return "Training has not started yet";
   if (!rated.length) return `Training has started for ${histories.length === 1 ? histories[0].name : `${spellNumber(histories.length)} configs`}, but no model is rated yet`;
-  if (rated.every((history) => history.steps.length === 1 && nowMs - history.sinceMs < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} configs have not improved on their first models`} yet`;
+  if (rated.every((history) => history.steps.length === 1 && computeAgeMs(history.sinceMs) < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} configs have not improved on their first models`} yet`;
   const improvedCount = rated.filter((history) => history.gain > 0).length;
-  const period = describePeriod(rated, nowMs);
+  const period = describePeriod(rated);
   if (histories.length === 1) return `${rated[0].name} ${improvedCount ? "has improved" : "has not improved"} ${period}`;
   const totalText = spellNumber(histories.length);
   const subject = !improvedCount ? `None of the ${totalText}` : improvedCount < histories.length ? `${capitalize(spellNumber(improvedCount))} of ${totalText}` : totalText === "two" ? "Both" : `All ${totalText}`;

@@ -16,7 +16,7 @@ import { withJobLinks } from "./job_names.js";
 import { isBaselineMetric, pairMetrics, readRuns } from "./losses.js";
 import { modelsAddress, statusBadge } from "./model_widgets.js";
 import { bottleneckNote, configBadge, stageList } from "./pipeline.js";
-import { hasScope, readCached, readListCached, store, toLocalTime } from "./polling.js";
+import { computeAgeMs, hasScope, readCached, readListCached, store, toLocalTime } from "./polling.js";
 import { selfplayCard } from "./selfplay_charts.js";
 import { capitalize, capitalizeMessage, formatDuration, formatRating, formatTime, join, margin95, number, pluralize, shortenDigests, signed } from "./text.js";
 import { definitionList, scrollable } from "./widgets.js";
@@ -138,7 +138,7 @@ export const config = {
       h("header", { class: "view-header" },
         h("div", null, h("h1", null, name, " ", row && configBadge(row)),
           h("p", { class: "dim" }, join([
-            champion ? `g${champion.generation} has been champion for ${formatDuration(store.status.clock_ms - champion.started_at_ms)}` : isEvaluationOnly ? "Only plays matches" : "No rated champion yet",
+            champion ? `g${champion.generation} has been champion for ${formatDuration(computeAgeMs(champion.started_at_ms))}` : isEvaluationOnly ? "Only plays matches" : "No rated champion yet",
             totals && !isEvaluationOnly && join([pluralize(totals.games, "game"), pluralize(totals.training_jobs, "training job"), pluralize(totals.promotions, "promotion")]),
             row?.state === "paused" && row.detail && `paused: ${row.detail}`,
           ]), branchRelation(name))),

@@ -5,7 +5,7 @@ import { setParams } from "./address.js";
 import { GAMES_AXIS, GENERATION_AXIS } from "./axes.js";
 import { chart } from "./chart.js";
 import { describePeriod, describeRatedPeriod, isRollback } from "./champions.js";
-import { store, toLocalTime } from "./polling.js";
+import { toLocalTime } from "./polling.js";
 import { formatRating, join, margin95, signed } from "./text.js";
 
 const DAY_MS = 86_400_000;
@@ -54,7 +54,7 @@ export function selectProgressRange(lines, { xAxis }) {
 export function describeGain(history) {
   if (history.steps.length < 2) return "first model";
   if (!history.changes) return "no new champion since yesterday";
-  return `${history.gain ? signed(history.gain) : "±0"} ${describePeriod([history], store.status.clock_ms)}`;
+  return `${history.gain ? signed(history.gain) : "±0"} ${describePeriod([history])}`;
 }
 
 /** Return the selected time range as {from, to}. It starts no earlier than the first point. */

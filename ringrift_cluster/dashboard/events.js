@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { toneIcon } from "./badges.js";
-import { store } from "./polling.js";
+import { computeAgeMs, store } from "./polling.js";
 import { formatDuration } from "./text.js";
 
 // Maps the prefix of an event type to the view or dialog that shows the event's subject.
@@ -44,6 +44,6 @@ export function eventsPanel() {
       h("li", { key: `e${event.seq}`, "data-kind": event.kind },
         toneIcon(FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : "neutral"),
         h("span", null, describeEvent(event)),
-        h("time", null, `${formatDuration(status.clock_ms - event.at_ms)} ago`)))),
+        h("time", null, `${formatDuration(computeAgeMs(event.at_ms))} ago`)))),
   ];
 }

@@ -12,7 +12,7 @@ import { workLink } from "./job_names.js";
 import { matchResults } from "./match_results.js";
 import { lossSection, readTrainingRun } from "./model_losses.js";
 import { breadcrumbs, compareAddress, modelActions, modelBadges, modelLink, modelsAddress, ratingFigure, readModelRows } from "./model_widgets.js";
-import { readCached, readListCached, store, toLocalTime } from "./polling.js";
+import { computeAgeMs, readCached, readListCached, store, toLocalTime } from "./polling.js";
 import { testAddress, testsCard } from "./test_table.js";
 import { formatBytes, formatDuration, formatList, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { ago } from "./widgets.js";
@@ -59,7 +59,7 @@ function trainingParameters({ params, template }, parent) {
 
 function describeTrainingData({ window }, createdMs, names) {
   if (!window) return null;
-  const ages = new Set([window.newest_ms, window.oldest_ms].map((atMs) => formatDuration(createdMs - atMs)));
+  const ages = new Set([window.newest_ms, window.oldest_ms].map((atMs) => formatDuration(computeAgeMs(atMs) - computeAgeMs(createdMs))));
   const players = window.models.map(({ name, games }) => `${names[name] ?? (shortenDigests(name) || "no model")}${window.models.length > 1 ? ` (${number(games)})` : ""}`);
   return `${pluralize(window.games, "game")} in ${pluralize(window.files, "file")}, ${[...ages].join(" to ")} old, played by ${formatList(players)}`;
 }

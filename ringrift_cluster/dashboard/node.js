@@ -11,7 +11,7 @@ import { withParams } from "./address.js";
 import { describeCostPeriod, formatCost, hasPrice, priceCommand } from "./cost.js";
 import { jobLink, withJobLinks } from "./job_names.js";
 import { capacityUnit, formatHourlyPrice, nodeBadge } from "./nodes.js";
-import { hasScope, readCached, store, toLocalTime } from "./polling.js";
+import { computeAgeMs, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatBytes, formatDuration, formatTime, join, number, pluralize } from "./text.js";
 import { scrollable } from "./widgets.js";
 
@@ -38,7 +38,7 @@ async function readFinishedJobs(name) {
       const page = await read(withParams("jobs", { ended: true, limit: 1_000, peer: name, after: next }));
       jobs.push(...page.ended_jobs);
       next = page.next;
-      isComplete = !next || jobs.at(-1)?.finished_at_ms < store.status.clock_ms - DAY_MS;
+      isComplete = !next || computeAgeMs(jobs.at(-1)?.finished_at_ms) > DAY_MS;
     }
     finishedJobsCache = { name, atMs: Date.now(), jobs, sinceMs: isComplete ? 0 : jobs.at(-1).granted_at_ms };
   }
@@ -49,12 +49,12 @@ async function readFinishedJobs(name) {
  * Lay out jobs as timeline rows of {name, bars: [{from, to, type, config, jobs}]}. A GPU job goes in the rows of its
  * GPUs, and any other job in the first CPU slot that was free.
  */
-function timelineRows({ facts }, jobs, from) {
+function timelineRows({ facts }, jobs, from, to) {
   const gpuRows = facts.gpus.map((_, index) => ({ name: `GPU ${index}`, bars: [] }));
   const slotRows = Array.from({ length: Math.min(facts.cpu_slots, MAX_SLOT_ROWS) }, (_, index) => ({ name: `slot ${index}`, bars: [] }));
   const maxMergeGapMs = DAY_MS / 1500;
   for (const job of [...jobs].sort((a, b) => a.granted_at_ms - b.granted_at_ms)) {
-    const bar = { from: Math.max(job.started_at_ms || job.granted_at_ms, from), to: job.finished_at_ms || store.status.clock_ms, type: job.work_type, config: job.config, jobs: 1 };
+    const bar = { ...clipJobToRange(job, from, to), type: job.work_type, config: job.config, jobs: 1 };
     if (bar.to < from) continue;
     const freeSlot = slotRows.find(({ bars }) => !bars.length || bars.at(-1).to <= bar.from) ?? slotRows[0];
     const jobRows = job.gpus.length ? gpuRows.filter((_, index) => job.gpus.includes(facts.gpus[index].uuid)) : freeSlot ? [freeSlot] : [];
@@ -70,6 +70,13 @@ function timelineRows({ facts }, jobs, from) {
   return [...gpuRows, ...slotRows.filter(({ bars }) => bars.length || !gpuRows.length)];
 }
 
+/** Return the part of a job's run that lies in a range of the browser's clock. The range ends now. */
+function clipJobToRange(job, from, to) {
+  const startMs = to - computeAgeMs(job.started_at_ms || job.granted_at_ms);
+  const endMs = job.finished_at_ms ? to - computeAgeMs(job.finished_at_ms) : to;
+  return { from: Math.max(startMs, from), to: endMs };
+}
+
 /** Return the fraction of the time in which a job was running, averaged over all rows. */
 function busyFraction(rows, from, to) {
   let busy = 0;
@@ -82,7 +89,10 @@ function busyFraction(rows, from, to) {
 
 /** Return the fraction of the CPU slots that jobs occupied. The timeline has too few rows to derive it from. */
 function allocatedSlotFraction({ facts }, jobs, from, to) {
-  const durationMs = (job) => Math.max((job.finished_at_ms || to) - Math.max(job.started_at_ms || job.granted_at_ms, from), 0);
+  const durationMs = (job) => {
+    const span = clipJobToRange(job, from, to);
+    return Math.max(span.to - span.from, 0);
+  };
   const slotMs = jobs.reduce((total, job) => total + durationMs(job) * (job.needs.cpu_slots ?? 1), 0);
   return Math.min(slotMs / (facts.cpu_slots * (to - from) || 1), 1);
 }
@@ -99,14 +109,14 @@ function timeline(rows, from, to) {
       bars.map((bar) => {
         const [colorIndex, barHeight] = BAR_STYLES[bar.type] ?? [3, 14];
         const barWidth = Math.max(x(bar.to) - x(bar.from) - 1, 1);
-        const tooltip = `${join([bar.type, bar.config])}: ${formatTime(toLocalTime(bar.from))} to ${formatTime(toLocalTime(bar.to))}${bar.jobs > 1 ? `, ${number(bar.jobs)} jobs` : ""}`;
+        const tooltip = `${join([bar.type, bar.config])}: ${formatTime(bar.from)} to ${formatTime(bar.to)}${bar.jobs > 1 ? `, ${number(bar.jobs)} jobs` : ""}`;
         return svg("g", { class: `c${colorIndex}` }, svg("title", null, tooltip),
           svg("rect", { class: "bar", x: x(bar.from), y: index * rowHeight + 23 - barHeight, width: barWidth, height: barHeight, rx: 2 }),
           barWidth > 8 * (bar.config.length + 1) && svg("text", { class: "in", x: x(bar.from) + 5, y: index * rowHeight + 19 }, bar.config));
       }),
     ]),
-    timeTicks(toLocalTime(from), toLocalTime(to), width / 110).filter(([tickMs]) => toLocalTime(to) - tickMs > (to - from) / 12).map(([tickMs, text]) =>
-      svg("text", { x: x(to - (toLocalTime(to) - tickMs)), y: height - 4, "text-anchor": "middle" }, text)),
+    timeTicks(from, to, width / 110).filter(([tickMs]) => to - tickMs > (to - from) / 12).map(([tickMs, text]) =>
+      svg("text", { x: x(tickMs), y: height - 4, "text-anchor": "middle" }, text)),
     svg("text", { x: width, y: height - 4, "text-anchor": "end" }, "now"));
 }
 
@@ -152,9 +162,10 @@ export const node = {
     return { peer: withPeerDefaults(peer), row, jobs, why, ended: finishedJobs.jobs, sinceMs: finishedJobs.sinceMs, history, costs };
   },
   draw(name, { peer, row, jobs, why, ended: finishedJobs, sinceMs, history, costs }) {
-    const now = store.status.clock_ms;
-    const from = Math.max(now - DAY_MS, sinceMs, Math.min(peer.joined_at_ms, ...finishedJobs.map((job) => job.granted_at_ms), now - 60_000));
-    const rows = timelineRows(peer, [...finishedJobs, ...jobs], from);
+    const now = Date.now();
+    const firstActivityMs = Math.min(peer.joined_at_ms, ...finishedJobs.map((job) => job.granted_at_ms));
+    const from = now - Math.min(DAY_MS, computeAgeMs(sinceMs), Math.max(computeAgeMs(firstActivityMs), 60_000));
+    const rows = timelineRows(peer, [...finishedJobs, ...jobs], from, now);
     const { facts } = peer;
     const allocatedFraction = facts.gpus.length ? busyFraction(rows.slice(0, facts.gpus.length), from, now) : allocatedSlotFraction(peer, [...finishedJobs, ...jobs], from, now);
     const { bill, idle } = costs?.nodes.find((entry) => entry.node === name) ?? {};
@@ -171,7 +182,7 @@ export const node = {
         card("node-jobs",
           facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), scrollable("GPUs", gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {}))],
           h("h2", null, jobs.length ? pluralize(jobs.length, "active job") : "No active jobs", h("small", null, h("a", { href: withParams("#jobs", { node: name }) }, "All jobs of this node"))),
-          h("ul", null, jobs.map((job) => h("li", null, jobLink(job.job, { withConfig: true }), h("span", { class: "dim" }, ` for ${formatDuration(now - job.granted_at_ms)}`))))),
+          h("ul", null, jobs.map((job) => h("li", null, jobLink(job.job, { withConfig: true }), h("span", { class: "dim" }, ` for ${formatDuration(store.status.clock_ms - job.granted_at_ms)}`))))),
         card("node-details", h("h2", null, bill && hasPrice(bill) ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : "Node details"),
           h("dl", null, [
             ["Price", formatHourlyPrice(row) || (row.capacity > 0 && withInlineCode(`not set; to set it, run ${priceCommand(name)}`))],

@@ -5,7 +5,7 @@ import { withParams } from "./address.js";
 import { badge } from "./badges.js";
 import { formatMoney } from "./cost.js";
 import { withJobLinks } from "./job_names.js";
-import { readCached, store } from "./polling.js";
+import { computeAgeMs, readCached, store } from "./polling.js";
 import { formatDuration, formatList, join, number, pluralize } from "./text.js";
 import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter } from "./widgets.js";
 
@@ -59,7 +59,7 @@ export const nodes = {
   load: (_, params) => readCached(withParams("search/nodes", { ...params, limit: PAGE_SIZE, explain: MAX_IDLE_REASONS }), 9, 30),
   draw(_, response, params) {
     const { capacity, by_state: counts, at_ms: atMs } = response.summary;
-    const ageMs = store.status.clock_ms - atMs;
+    const ageMs = computeAgeMs(atMs);
     return [
       h("h1", null, allocationHeading(capacity)),
       h("p", { class: "dim" }, join([describeUtilization(capacity), ageMs > NOTABLE_AGE_MS && `updated ${formatDuration(ageMs)} ago`])),

@@ -44,8 +44,14 @@ const SOURCES = {
  */
 export const store = { status: null, events: [], notable: [], waitReasons: {}, quorum: null, error: null, lastResponseMs: 0, lastLeaderMs: 0 };
 
+/** Return the real time since a cluster timestamp, which includes the gaps in which the cluster clock stood still. */
+export function computeAgeMs(atMs) {
+  const { clock_ms: nowMs = atMs, clock_gaps: gaps = [] } = store.status ?? {};
+  return gaps.reduce((ageMs, gap) => ageMs + (gap.at_ms >= atMs ? gap.duration_ms : 0), nowMs - atMs);
+}
+
 /** Convert a cluster timestamp to the browser's clock. */
-export const toLocalTime = (atMs) => Date.now() - ((store.status?.clock_ms ?? atMs) - atMs);
+export const toLocalTime = (atMs) => Date.now() - computeAgeMs(atMs);
 
 /** Return whether an event is not routine. Routine events occur for every job, and the counters summarize them. */
 const isNotable = ({ kind }) => !/^(Work(Queued|Claimed|Started|Completed|Returned)|ArtifactRegistered|CheckpointSaved|JobStopping|JobReleased)$/.test(kind);

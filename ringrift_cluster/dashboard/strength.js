@@ -58,7 +58,7 @@ function configSections(entries) {
 function describeProgress(entries, rows) {
   if (!rows.length) return "No config exists yet";
   if (!entries.length) return "No config is being trained";
-  return store.champions ? progressHeading(entries.map((entry) => entry.history), store.status.clock_ms) : "The ratings could not be loaded";
+  return store.champions ? progressHeading(entries.map((entry) => entry.history)) : "The ratings could not be loaded";
 }
 
 function isStateStale() {
@@ -72,8 +72,9 @@ const welcomeCard = () => h("section", { key: "welcome", id: "welcome", class: "
   h("h2", null, "Train your first game"),
   h("p", null, "A config is a game that is being trained. Its rating, its pipeline and its games will appear here."),
   h("div", { class: "two" },
-    commandExample("Start from an example project", "Connect Four in a few short programs, which you can replace with your own.", ["ringrift-node init ~/connect-four", "ringrift-node projects add ~/connect-four"]),
-    commandExample("Train a game without writing code", "This requires the OpenSpiel extra on the nodes.", ["ringrift-node configs create hex7 \\", "  --openspiel 'hex(board_size=7)'"])));
+    commandExample("Train a game without writing code", "This requires the OpenSpiel extra on the nodes.", ["ringrift-node train othello"]),
+    commandExample("Or start from an example project", "Connect Four in a few short programs, which you can replace with your own.", ["ringrift-node init ~/connect-four", "ringrift-node train ~/connect-four"])),
+  h("p", { class: "dim" }, "Then, to train on several machines, run ", h("code", null, "ringrift-node fleet create"), "."));
 
 function utilizationPanel() {
   if (!store.nodes) return loading();

@@ -2,14 +2,14 @@
 
 import { h } from "./dom.js";
 import { setParams } from "./address.js";
-import { store } from "./polling.js";
+import { computeAgeMs, store } from "./polling.js";
 import { formatDuration, number, shortenDigests } from "./text.js";
 
 export const PAGE_SIZE = 50;
 const TYPING_DELAY_MS = 300;
 
 export const link = (viewName, name) => h("a", { href: `#${viewName}/${encodeURIComponent(name)}` }, shortenDigests(name));
-export const ago = (ms) => (ms ? `${formatDuration((store.status?.clock_ms ?? ms) - ms)} ago` : "");
+export const ago = (ms) => (ms ? `${formatDuration(computeAgeMs(ms))} ago` : "");
 export const loading = () => h("p", { class: "dim" }, "Loading…");
 
 /** Return the width of a chart in a layout with some columns. The minimum keeps the axes valid in a collapsed window. */

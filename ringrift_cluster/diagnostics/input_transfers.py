@@ -93,7 +93,7 @@ def _describe_reported_transfer(state: State, job: Job, row: Artifact, transfer:
 
 def _describe_progress(state: State, done_bytes: int, size_bytes: int, at_ms: int) -> str:
     percent = min(100 * done_bytes // max(size_bytes, 1), 100)
-    return f"{percent} % transferred as of {(state.now_ms - at_ms) // 1000} s ago"
+    return f"{percent} % transferred as of {state.clock.compute_age_ms(at_ms) // 1000} s ago"
 
 
 def _describe_unreported_transfer(row: Artifact) -> str:

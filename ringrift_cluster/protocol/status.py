@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
+from statemachine.clock import ClockGap
 from statemachine.query_results import Alarm, Why
 from statemachine.schema.figures import Totals
 
@@ -189,6 +190,9 @@ class Status(Struct, frozen=True):
     evaluation_only_configs: tuple[str, ...] = ()
     #: False up to release 0.6.0, whose `alarms` omit the pause and the health of voters, nodes and background tasks.
     lists_all_alerts: bool = False
+    #: The periods in which the cluster clock stood still, oldest first. The real age of a time is its distance from
+    #: `clock_ms` plus the gaps at or after that time.
+    clock_gaps: tuple[ClockGap, ...] = ()
 
 
 class NotReady(Struct, frozen=True):

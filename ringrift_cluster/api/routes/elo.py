@@ -97,7 +97,7 @@ async def get_champion_history(call: CurrentCall, query: Query[ChampionHistoryQu
     histories = await read_state_per_key(
         call, lambda state: resolve_config_filter(state, query.config), read_config, query
     )
-    day_start_ms = call.services.replica.status().clock_ms - DAY_MS
+    day_start_ms = call.services.read_clock().find_earliest_time_ms(DAY_MS)
     configs = {}
     for results, periods, inherited_games in histories:
         ratings = await champion_history.rate_champions(call.services.ratings, results, periods)

@@ -28,6 +28,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted, format_feature_level_requirement
 from statemachine import queries
+from statemachine.clock import ClusterClock
 from statemachine.errors import Code
 from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import ReadResult, ReplicaError, ReplicaStatus
@@ -162,7 +163,9 @@ def read_event_page(state: State, since: int, *, from_first: bool = False) -> Ev
     return EventPage(page_events, page_events[-1].seq if page_events else last_seq, lost)
 
 
-def read_first_event_page(state: State, query: EventQuery, choice: EventFilter, since: int) -> EventPage:
+def read_first_event_page(
+    state: State, query: EventQuery, choice: EventFilter, since: int, clock: ClusterClock
+) -> EventPage:
     """Return the first page of an event stream.
 
     Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
@@ -179,7 +182,7 @@ def read_first_event_page(state: State, query: EventQuery, choice: EventFilter, 
         first = next(islice(newest_first, query.last - 1, None), None)
         since = first.seq - 1 if first is not None else 0
     if query.max_age_seconds:
-        begin_ms = state.now_ms - round(query.max_age_seconds * 1000)
+        begin_ms = clock.find_earliest_time_ms(round(query.max_age_seconds * 1000))
         older = (event.seq for event in queries.newest_events(state) if event.at_ms < begin_ms)
         since = max(since, next(older, 0))
     return read_event_page(state, since, from_first=query.max_age_seconds > 0)
@@ -239,7 +242,9 @@ async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> 
     follow = query.follow or sse
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
     # Read the first page before sending the response headers, so that a failure can still return an error status.
-    first = await services.replica.read(lambda state: read_first_event_page(state, query, event_filter, since))
+    first = await services.replica.read(
+        lambda state: read_first_event_page(state, query, event_filter, since, services.read_clock())
+    )
     has_sentences = call.header(SENTENCES_HEADER.encode()) == "true"
     bookmarks = follow and call.header(BOOKMARKS_HEADER.encode()) == "true"
     stream = stream_encoded_events(

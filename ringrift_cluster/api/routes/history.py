@@ -49,7 +49,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
     if store is None:
         return await _forward_to_voter(call)
     wall_ms = call.services.wall_ms()
-    clock_ms = call.services.replica.status().clock_ms
+    clock = call.services.read_clock()
     now_s = wall_ms // 1000
     begin, end = (at if at > 0 else now_s + at for at in (query.begin, query.end))
     begin = max(begin, now_s - WEEK_S) // MINUTE_S
@@ -78,8 +78,8 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
             current_totals = (await call.services.replica.read(read_cumulative_game_counts)).value
             after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
     counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
-    since_ms = begin * MINUTE_S * 1000 - wall_ms + clock_ms
-    until_ms = clock_ms if ends_now else end * MINUTE_S * 1000 - wall_ms + clock_ms
+    since_ms = clock.find_earliest_time_ms(wall_ms - begin * MINUTE_S * 1000) - 1
+    until_ms = clock.now_ms if ends_now else clock.find_earliest_time_ms(wall_ms - end * MINUTE_S * 1000) - 1
     current_ratings, rollbacks = await _read_champions_of_series(call, series, since_ms, until_ms)
     if ends_now:
         # A champion that is less than a minute old has no sample yet.
@@ -94,7 +94,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
         counts=counts,
         summaries=summaries,
         rollbacks=rollbacks,
-        clock_ms=clock_ms,
+        clock_ms=clock.now_ms,
         wall_ms=wall_ms,
     )
 

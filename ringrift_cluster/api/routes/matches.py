@@ -78,5 +78,5 @@ async def void_node_matches(call: CurrentCall, body: Body[NodeVoiding]) -> Outco
     `result` is the number of matches voided.
     """
     age_ms = round(body.max_age_seconds * 1000)
-    since_ms = await read_state(call, lambda state: max(state.now_ms - age_ms, 0)) if age_ms else 0
+    since_ms = await read_state(call, lambda state: max(state.clock.find_earliest_time_ms(age_ms), 0)) if age_ms else 0
     return await commit_deduplicated(call, VoidNodeMatches(body.node_id, body.reason, since_ms), body.request_id)

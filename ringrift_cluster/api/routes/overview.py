@@ -82,7 +82,8 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
 
     entries = await read_state_per_key(call, lambda state: _list_configs(state, query.config), read_row, query)
     overview = await read_state(call, _summarize_resources)
-    rows = await _add_ratings(call.services.ratings, [*filter(None, entries)], overview.clock_ms - DAY_MS)
+    day_start_ms = call.services.read_clock().find_earliest_time_ms(DAY_MS)
+    rows = await _add_ratings(call.services.ratings, [*filter(None, entries)], day_start_ms)
     return replace(overview, configs=rows)
 
 

@@ -220,6 +220,7 @@ def build_cluster_status_response(
         stalled=stalled,
         alarms=alerts,
         lists_all_alerts=True,
+        clock_gaps=services.read_clock().gaps,
         branches={
             row.branch: BranchOf(row.spec.parent, row.spec.group, row.status is BranchStatus.RUNNING)
             for row in overview.branches

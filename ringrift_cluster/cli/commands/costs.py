@@ -8,12 +8,14 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
+from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.champions import format_rollbacks
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import WIDE_MARK, Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
+from ringrift_cluster.protocol.status import Status
+from statemachine.clock import ClusterClock
 
 #: Maximum number of machines without a price that are listed by name.
 MAX_LISTED_UNPRICED = 5
@@ -25,11 +27,12 @@ def show_cost_report(
     """Show the cost of jobs, of idle time and per Elo point."""
     call.emit(
         call.client.costs(CostQuery(hours=hours)),
-        lambda value: _format_cost_report(value, call.client.status().branches),
+        lambda value: _format_cost_report(value, call.client.status()),
     )
 
 
-def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printable]:
+def _format_cost_report(value: CostTable, status: Status) -> Iterable[Printable]:
+    branches = status.branches
     yield f"the last {format_duration(value.hours * HOUR_MS)}: {_summarize_bill(value)}"
     job_rows = [
         (format_config_label(row.config, branches) or "(no config)", row.node, row.jobs, row.cost)
@@ -51,7 +54,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
         has_unit_cost = elo > 0 and spent[config]
         unit_cost = f", {format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
         yield f"{format_config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
-    yield from format_rollbacks(value.rollbacks, value.at_ms)
+    yield from format_rollbacks(value.rollbacks, ClusterClock(value.at_ms, status.clock_gaps))
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
         more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
         yield (

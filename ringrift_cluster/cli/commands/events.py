@@ -11,18 +11,25 @@ from typing import Annotated
 import click
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.player_names import fetch_player_names
 from ringrift_cluster.cli.core.shared_options import OfConfig
-from ringrift_cluster.cli.render.format import escape_to_one_line, format_duration, format_key_values, shorten_digest
+from ringrift_cluster.cli.render.format import (
+    escape_to_one_line,
+    format_elapsed_time,
+    format_key_values,
+    shorten_digest,
+)
 from ringrift_cluster.cli.render.output import emit_json, get_output_width, print_text
 from ringrift_cluster.cli.render.shorten import shorten_text
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.client import Client, ModelQuery, NotFound
 from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.protocol.events import SENTENCE_FIELD, EventQuery
+from statemachine.clock import ClockGap, ClusterClock
 from statemachine.schema.cluster import Event
 
 DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
@@ -69,7 +76,7 @@ def list_cluster_events(
         last = 0 if shows_all else max(get_terminal_size().lines - 2, 1)
     has_events = False
     model_names: dict[str, str] = {}
-    clock_ms = 0 if call.as_json else call.client.raft_state().clock_ms
+    clock = ClusterClock() if call.as_json else fetch_clock(call.client)
     query = EventQuery(
         since=after,
         last=last,
@@ -85,7 +92,7 @@ def list_cluster_events(
         if call.as_json:
             emit_json(event)
         else:
-            _print_event(call, event, clock_ms, model_names)
+            _print_event(call, event, clock, model_names)
     if not has_events:
         click.echo("ringrift-node: no matching events", err=True)
 
@@ -98,15 +105,15 @@ def _resolve_model_key(client: Client, key: str, config: str) -> str:
     return key
 
 
-def _print_event(call: CliContext, event: Event, clock_ms: int, model_names: dict[str, str]) -> None:
+def _print_event(call: CliContext, event: Event, clock: ClusterClock, model_names: dict[str, str]) -> None:
     """Print an event with the names of its models, in one line of the terminal. `-o wide` prints it as recorded."""
     if call.wide:
-        print_text(mark_verbatim(format_event_line(event, clock_ms)))
+        print_text(mark_verbatim(format_event_line(event, clock.now_ms, clock.gaps)))
         return
     if sentence := event.detail.get(SENTENCE_FIELD):
-        line = escape_to_one_line(f"{_format_age(event, clock_ms):>11}  {sentence}")
+        line = escape_to_one_line(f"{_format_age(event, clock):>11}  {sentence}")
     else:
-        line = format_event_line(_name_models(call.client, event, model_names), clock_ms)
+        line = format_event_line(_name_models(call.client, event, model_names), clock.now_ms, clock.gaps)
     if sys.stdout.isatty():
         line = shorten_text(DIGEST.sub(lambda match: shorten_digest(match[0]), line), get_output_width(sys.stdout))
     print_text(mark_verbatim(line))
@@ -137,13 +144,14 @@ def _parse_since_option(since: str) -> tuple[int, float]:
     return 0, parse_duration_seconds(since, "--since") if since else 0
 
 
-def format_event_line(event: Event, clock_ms: int) -> str:
+def format_event_line(event: Event, clock_ms: int, gaps: tuple[ClockGap, ...] = ()) -> str:
     """Format an event as one line, with its age at cluster time `clock_ms`."""
-    age = _format_age(event, clock_ms)
+    age = _format_age(event, ClusterClock(clock_ms, gaps))
     return escape_to_one_line(
         f"{event.seq:>8} {age:>11} {event.kind} {event.key} {format_key_values(event.detail)}".rstrip()
     )
 
 
-def _format_age(event: Event, clock_ms: int) -> str:
-    return f"{format_duration(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"
+def _format_age(event: Event, clock: ClusterClock) -> str:
+    # The first events of a cluster have the time 0, which `format_age` treats as unset.
+    return format_elapsed_time(clock.compute_age_ms(event.at_ms))

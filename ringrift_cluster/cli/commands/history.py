@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from datetime import date, datetime, time, timedelta
 from typing import Annotated
 
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -16,6 +17,7 @@ from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import get_output_width
 from ringrift_cluster.cli.render.table import GAP, Printable, Table
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History
+from statemachine.clock import ClockGap, ClusterClock
 
 BARS = "▁▂▃▄▅▆▇█"
 ROLLBACK_MARK = "R"
@@ -37,10 +39,9 @@ def show_metric_history(
     """
     patterns = series or [*DEFAULT_SERIES, "games_per_hour/*", "elo/*"]
     begin, end = parse_day_to_time_range(day, datetime.now()) if day else (-round(hours * 3600), 0)
-    call.emit(
-        call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)),
-        lambda value: _format_history_report(value, sys.maxsize if call.wide else get_output_width(sys.stdout)),
-    )
+    history = call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60))
+    width = sys.maxsize if call.wide else get_output_width(sys.stdout)
+    call.emit(history, lambda value: _format_history_report(value, width, fetch_clock(call.client).gaps))
 
 
 def parse_day_to_time_range(text: str, now: datetime) -> tuple[int, int]:
@@ -59,7 +60,10 @@ def parse_day_to_time_range(text: str, now: datetime) -> tuple[int, int]:
     return round(begin.timestamp()), round(min(end, now).timestamp())
 
 
-def _format_history_report(value: History, width: int = sys.maxsize) -> Iterable[Printable]:
+def _format_history_report(
+    value: History, width: int = sys.maxsize, gaps: tuple[ClockGap, ...] = ()
+) -> Iterable[Printable]:
+    clock = ClusterClock(value.clock_ms, gaps)
     names = [
         name
         for name, means in value.series.items()
@@ -72,14 +76,14 @@ def _format_history_report(value: History, width: int = sys.maxsize) -> Iterable
     trend_width = max(width - used_width, MIN_TREND_WIDTH)
     yield Table(
         [*headings, "trend"],
-        ([*row, _render_trend(value, name, trend_width)] for name, row in zip(names, rows, strict=True)),
+        ([*row, _render_trend(value, name, trend_width, clock)] for name, row in zip(names, rows, strict=True)),
         empty="no samples were recorded for this query; voters sample their metrics once a minute",
     )
     if names and not value.summaries:
         yield "this voter's release reports only averages; upgrade it to see last, min and max"
     if value.rollbacks:
         yield f"{ROLLBACK_MARK} marks a rollback:"
-        yield from format_rollbacks(value.rollbacks, value.clock_ms)
+        yield from format_rollbacks(value.rollbacks, clock)
     for warning in value.warnings:
         yield f"! {warning.sentence}"
 
@@ -91,7 +95,7 @@ def _format_series_figures(value: History, name: str) -> list[str]:
     return [name, *map(Quantity, (*figures, total))]
 
 
-def _render_trend(value: History, name: str, width: int) -> str:
+def _render_trend(value: History, name: str, width: int, clock: ClusterClock) -> str:
     means = value.series[name]
     group_size = max(math.ceil(len(means) / width), 1)
     groups = [
@@ -101,9 +105,9 @@ def _render_trend(value: History, name: str, width: int) -> str:
     trend = list(render_sparkline([sum(group) / len(group) if group else None for group in groups]))
     for rollback in value.rollbacks:
         if name == f"elo/{rollback.config}" and trend:
-            rollback_s = (rollback.started_at_ms - value.clock_ms + value.wall_ms) // 1000
+            rollback_s = (value.wall_ms - clock.compute_age_ms(rollback.started_at_ms)) // 1000
             interval = (rollback_s - value.begin) // (value.step * group_size)
-            trend[min(interval, len(trend) - 1)] = ROLLBACK_MARK
+            trend[min(max(interval, 0), len(trend) - 1)] = ROLLBACK_MARK
     return "".join(trend)
 
 

@@ -14,6 +14,7 @@ from typing import Annotated
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
@@ -63,7 +64,8 @@ def list_jobs(
     if since_hours is None:
         response = call.client.jobs(query)
     else:
-        response = _fetch_jobs_since(call.client, query, call.client.raft_state().clock_ms - since_hours * 3_600_000)
+        earliest_ms = fetch_clock(call.client).find_earliest_time_ms(round(since_hours * 3_600_000))
+        response = _fetch_jobs_since(call.client, query, earliest_ms)
     if (work_type or config or node) and not (response.active_jobs or ended or status or call.as_json):
         query = replace(query, ended=True)
         response = call.client.jobs(query)
@@ -72,7 +74,7 @@ def list_jobs(
         exit_if_config_is_unknown(call.client, config)
 
 
-def _fetch_jobs_since(client: Client, query: JobFilter, earliest_ms: float) -> JobList:
+def _fetch_jobs_since(client: Client, query: JobFilter, earliest_ms: int) -> JobList:
     """Return the active jobs and up to `query.limit` jobs that finished since a time.
 
     Jobs are listed in the order of their creation, so a long job on any page may have finished recently.
@@ -103,7 +105,7 @@ def show_job(
 
 def _format_job(client: Client, job: Job) -> Iterable[Printable]:
     work_name = fetch_work_names(client, [job.job]).get(job.job)
-    return format_job_details(job, client.raft_state().clock_ms, work_name.name if work_name else "")
+    return format_job_details(job, fetch_clock(client), work_name.name if work_name else "")
 
 
 def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iterable[Printable]:
@@ -112,7 +114,7 @@ def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iter
     if not jobs:
         yield "no jobs found" + ("" if query.ended or query.status else "; add --ended to include finished jobs")
         return
-    yield build_jobs_table(jobs, call.client.raft_state().clock_ms, call.label_work)
+    yield build_jobs_table(jobs, fetch_clock(call.client), call.label_work)
     # Beside finished jobs, the active jobs are cut off at the limit without a cursor.
     has_more = value.next or (query.ended and query.limit == len(value.active_jobs) < value.active_total)
     yield summary + ("; more results: increase --limit" if has_more else "")

@@ -13,7 +13,9 @@ from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
+from ringrift_cluster.cli.commands.train.local_run import use_local_run
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
@@ -24,13 +26,14 @@ from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Lim
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.champions import format_period, format_period_start
 from ringrift_cluster.cli.render.configs import format_head
-from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
+from ringrift_cluster.cli.render.format import format_age, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
+from statemachine.clock import ClusterClock
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.models.rejections import was_skipped
 from statemachine.models.training_line import OFF_LINE
@@ -58,14 +61,14 @@ app = Group(help="Manage trained models.")
 def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first (the default subcommand)."""
     page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
-    now_ms = 0 if call.as_json else call.client.raft_state().clock_ms
+    clock = ClusterClock() if call.as_json else fetch_clock(call.client)
     promotions: dict[str, str] = {}
     rollbacks: dict[str, str] = {}
     for period in page.periods:
         if period.cause in ROLLBACK_CAUSES:
-            rollbacks[period.model] = format_period_start(period, now_ms)
+            rollbacks[period.model] = format_period_start(period, clock)
         else:
-            promotions.setdefault(period.model, format_period_start(period, now_ms))
+            promotions.setdefault(period.model, format_period_start(period, clock))
     rows = [] if call.as_json else page.models
     names = fetch_player_names(call.client, ((row.config, model) for row in rows for model in (row.digest, row.parent)))
     ratings = _fetch_ratings(call.client, config) if rows else {}
@@ -137,7 +140,7 @@ def show_model(call: CliContext, model: ModelArgument) -> None:
 
 
 def _format_model_provenance(client: Client, value: ModelView) -> Iterable[str]:
-    now_ms = client.raft_state().clock_ms
+    clock = fetch_clock(client)
     model = value.model
     parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
     origin = "trained" if model.work else "imported"
@@ -145,14 +148,14 @@ def _format_model_provenance(client: Client, value: ModelView) -> Iterable[str]:
     status = "skipped" if was_skipped(model) else _STATUS[model.status]
     yield (
         f"{model.config} g{model.generation} is {status}, "
-        f"{origin} {format_time_ago(model.created_at_ms, now_ms)}{parent}{kept}"
+        f"{origin} {format_age(model.created_at_ms, clock)}{parent}{kept}"
     )
     lines = [("sha256", model.digest)]
     for period in value.periods:
         other_config = "" if period.config == model.config else f"as g{period.generation} of {period.config} "
-        lines.append(("champion", other_config + format_period(period, now_ms)))
+        lines.append(("champion", other_config + format_period(period, clock)))
     if value.derivation is not None:
-        lines += format_provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
+        lines += format_provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency, clock)
         lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))
     test_summary = _explain_model_status(model)
     for gauntlet in value.gauntlets:
@@ -260,6 +263,7 @@ def download_model(
     ] = "",
 ) -> None:
     """Download a config's champion, or another model. A model that is a directory is unpacked."""
+    call = use_local_run(call)
     config, model = choose_config_and_model(call.client, config, model)
     row = call.client.model(model, ModelQuery(config=config)).model
     suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)

@@ -11,13 +11,14 @@ from click.exceptions import Exit
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.why import format_explanation
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
-from ringrift_cluster.cli.render.format import format_byte_size, format_time_ago, get_first_line
+from ringrift_cluster.cli.render.format import format_age, format_byte_size, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
@@ -27,6 +28,7 @@ from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopySummary
+from statemachine.clock import ClusterClock
 from statemachine.cluster.reliability import describe_node_status
 from statemachine.schema.peers import Peer
 
@@ -56,15 +58,13 @@ def show_node(call: CliContext, node_id: Node) -> None:
     view = call.client.peer(node_id)
     call.emit(
         view,
-        lambda _: call.name_work_in(_format_node_details(view, call.client.raft_state().clock_ms, call.label_work)),
+        lambda _: call.name_work_in(_format_node_details(view, fetch_clock(call.client), call.label_work)),
     )
 
 
-def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) -> Iterable[Printable]:
+def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLabeler) -> Iterable[Printable]:
     node, facts = view.peer, view.peer.facts
-    yield format_headline(
-        node.peer, describe_node_status(node), f", last heard {format_time_ago(node.heard_at_ms, clock_ms)}"
-    )
+    yield format_headline(node.peer, describe_node_status(node), f", last heard {format_age(node.heard_at_ms, clock)}")
     activity, *reasons = format_explanation(view.why) if view.why else [""]
     disk_bytes = _get_disk_bytes_for_jobs(node)
     free_memory = f", {format_byte_size(node.load.ram_free_bytes)} free" if node.load else ""
@@ -83,7 +83,7 @@ def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) 
             "Memory": format_byte_size(facts.ram_bytes) + free_memory,
             "Disk": None if disk_bytes is None else f"{format_byte_size(disk_bytes)} available for jobs",
             "Labels": facts.labels,
-            "Joined": format_time_ago(node.joined_at_ms, clock_ms),
+            "Joined": format_age(node.joined_at_ms, clock),
             "+Host name": facts.hostname,
             "+Platform": facts.platform,
             "+GPU driver": facts.gpu_driver,
@@ -93,7 +93,7 @@ def _format_node_details(view: PeerView, clock_ms: int, label_jobs: JobLabeler) 
     )
     if view.jobs:
         yield ""
-        yield build_jobs_table(view.jobs, clock_ms, label_jobs)
+        yield build_jobs_table(view.jobs, clock, label_jobs)
 
 
 def _get_disk_bytes_for_jobs(node: Peer) -> int | None:

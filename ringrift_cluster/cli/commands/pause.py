@@ -7,6 +7,7 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.settings import By
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -49,7 +50,7 @@ def pause_config(
     """
     limits = collect_limits(after_generations, after, after_cost)
     if not limits:
-        call.emit(call.client.config_pause(config, reason, by=by), _format_pause)
+        call.emit(call.client.config_pause(config, reason, by=by), lambda result: _format_pause(call, result))
         return
     if reason:
         raise fail("--reason applies only to an immediate pause; a limit is recorded as its own reason.", EXIT_USAGE)
@@ -131,9 +132,12 @@ def _format_cluster_resumption(call: CliContext) -> Iterable[str]:
         yield f"still paused: {', '.join(names)}; run `ringrift-node resume {names[0]}` to continue"
 
 
-def _format_pause(result: ConfigChanged) -> Iterable[str]:
+def _format_pause(call: CliContext, result: ConfigChanged) -> Iterable[str]:
     view = result.config
-    yield f"{view.config} is paused" if result.changed else f"{view.config} was already {format_pause(view)}"
+    if result.changed:
+        yield f"{view.config} is paused"
+    else:
+        yield f"{view.config} was already {format_pause(view, fetch_clock(call.client).gaps)}"
     running = f"{format_count(view.running_jobs, 'running job')} will finish, and " if view.running_jobs else ""
     yield f"{running}its queued work waits for `ringrift-node resume {view.config}`"
 

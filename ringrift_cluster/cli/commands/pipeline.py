@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument
@@ -81,7 +82,7 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
     yield Fields(
         {
             "config": view.config,
-            "state": format_pause(view) if view.paused else state,
+            "state": format_pause(view, fetch_clock(call.client).gaps) if view.paused else state,
             "cause": "" if view.paused else overview.detail,
             "next": f"`ringrift-node resume {view.parent or view.config}`" if view.paused else "",
             "limit": format_limits(view),

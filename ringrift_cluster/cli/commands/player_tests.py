@@ -14,6 +14,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.ab_test_options import PLAYER_FORMS, AbTestOptions, submit_ab_test
 from ringrift_cluster.cli.commands.conditions import format_conditions, warn_if_project_file_differs
 from ringrift_cluster.cli.commands.downloads import GamesOut, Newest, download_ab_test_games
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import infer_config, list_root_configs
 from ringrift_cluster.cli.core.context import CliContext
@@ -46,6 +47,7 @@ from ringrift_cluster.protocol.player_tests import (
     PlayerTestResult,
 )
 from ringrift_cluster.protocol.reviews import FaultCounts
+from statemachine.clock import ClusterClock
 
 app = Group(help="Compare two players: gating tests, regression tests and A/B tests.")
 
@@ -95,8 +97,8 @@ def emit_test_list(
     """Print `page` as JSON, or its tests as a table. Exit with an error if `config` does not exist."""
     if not tests:
         exit_if_config_is_unknown(call.client, config)
-    now_ms = call.client.raft_state().clock_ms if call.wide else 0
-    call.emit(page, lambda _: format_test_table(tests, now_ms, has_more=bool(page.next), wide=call.wide))
+    clock = fetch_clock(call.client) if call.wide else ClusterClock()
+    call.emit(page, lambda _: format_test_table(tests, clock, has_more=bool(page.next), wide=call.wide))
 
 
 @app.command("show")

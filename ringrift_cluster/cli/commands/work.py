@@ -16,6 +16,7 @@ from ringrift_cluster.cli.commands.downloads import download_work_outputs
 from ringrift_cluster.cli.commands.work_details import format_work_item_details
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
@@ -291,7 +292,7 @@ def show_work_item(call: CliContext, work_id: Item) -> None:
     view = call.client.work(work_id)
     if call.as_json:
         view = msgspec.structs.replace(view, work=fill_in_spec_defaults(view.work))
-    call.emit(view, lambda value: format_work_item_details(value, call.client.raft_state().clock_ms, call.label_work))
+    call.emit(view, lambda value: format_work_item_details(value, fetch_clock(call.client), call.label_work))
 
 
 @app.command("cancel")

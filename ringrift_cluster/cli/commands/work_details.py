@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 from ringrift_cluster.cli.commands.downloads import format_work_item_outputs
 from ringrift_cluster.cli.commands.why import format_explanation
-from ringrift_cluster.cli.render.format import format_time_ago, get_first_line, shorten_digest
+from ringrift_cluster.cli.render.format import format_age, get_first_line, shorten_digest
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_error_output, format_headline
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Fields, Printable
 from ringrift_cluster.protocol.work import WorkView
+from statemachine.clock import ClusterClock
 from statemachine.commands.origins import Creator
 from statemachine.schema.work import WorkStatus, get_last_job_id
 
@@ -20,11 +21,11 @@ _CREATORS = {Creator.PIPELINE: "the pipeline", Creator.ADMIN: "an administrator"
 
 
 def format_work_item_details(
-    value: WorkView, clock_ms: int, label_jobs: JobLabeler | None = None
+    value: WorkView, clock: ClusterClock, label_jobs: JobLabeler | None = None
 ) -> Iterator[Printable]:
     """Yield the item's state, the cause and the next step, then its request, its results and its jobs."""
     item, spec = value.work, value.work.spec
-    ended = f" {format_time_ago(item.finished_at_ms, clock_ms)}" if item.finished_at_ms else ""
+    ended = f" {format_age(item.finished_at_ms, clock)}" if item.finished_at_ms else ""
     yield format_headline(spec.work, item.status, ended)
     cause, *other_reasons = format_explanation(value.why)
     last_reason = get_first_line(item.reason)
@@ -32,7 +33,9 @@ def format_work_item_details(
     log_command = f"`ringrift-node logs {get_last_job_id(item)}{rank_option}`" if item.grants else ""
     has_failed = item.status is WorkStatus.FAILED
     provenance = (
-        format_provenance_lines(value.derivation, value.names, item.finished_at_ms or clock_ms, value.currency)
+        format_provenance_lines(
+            value.derivation, value.names, item.finished_at_ms or clock.now_ms, value.currency, clock
+        )
         if value.derivation
         else ()
     )
@@ -67,7 +70,7 @@ def format_work_item_details(
     # The fields already describe the only job of a failed item.
     if len(jobs) > (1 if has_failed else 0):
         yield ""
-        yield build_jobs_table(jobs, clock_ms, label_jobs)
+        yield build_jobs_table(jobs, clock, label_jobs)
     failed_members = [member for member in value.members if member.gang and member.gang.failure]
     errors = {job.error: job.job for job in failed_members or value.jobs[:1] if job.error} or {item.reason: spec.work}
     for error, source in errors.items():

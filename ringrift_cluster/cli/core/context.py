@@ -15,6 +15,7 @@ import click
 from click.exceptions import Exit
 from msgspec import Struct
 
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, exit_code_for_error, fail
 from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.core.shared_options import Api, Json, Output, OutputFormat, Token, TokenFile
@@ -26,6 +27,7 @@ from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, SavedClusterDirectory, find_saved_cluster
 from ringrift_cluster.protocol.certificate_errors import CERTIFICATE_EXPIRED, RENEWAL_ADVICE
 from ringrift_cluster.security.secret_text import UnusableSecret
+from statemachine.clock import ClusterClock
 
 T = TypeVar("T")
 
@@ -194,10 +196,10 @@ class CliContext:
         with an error.
         """
         rows = getattr(value, value.__struct_fields__[0])
-        now_ms = self.client.raft_state().clock_ms if ":ago" in columns and not self.as_json else 0
+        clock = fetch_clock(self.client) if ":ago" in columns and not self.as_json else ClusterClock()
         if getattr(value, "next", "") and "--after" not in note:
             note = f"{note}; more results: increase --limit".lstrip("; ")
-        self.emit(value, lambda _: [Table.from_objects(rows, columns, cells, now_ms, empty), *filter(None, [note])])
+        self.emit(value, lambda _: [Table.from_objects(rows, columns, cells, clock, empty), *filter(None, [note])])
         if not rows:
             exit_if_config_is_unknown(self.client, config)
 

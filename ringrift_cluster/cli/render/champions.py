@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from ringrift_cluster.cli.render.format import format_duration, format_time_ago
+from ringrift_cluster.cli.render.format import format_age, format_duration
 from ringrift_cluster.protocol.champions import ChampionPeriodView
+from statemachine.clock import ClusterClock
 from statemachine.schema.champions import ROLLBACK_CAUSES, PeriodCause
 
 #: Maximum number of a config's rollbacks that are listed.
@@ -24,19 +25,20 @@ _CAUSES = {
 }
 
 
-def format_period_start(period: ChampionPeriodView, now_ms: int) -> str:
+def format_period_start(period: ChampionPeriodView, clock: ClusterClock) -> str:
     """Format the start of a period, or the time before which it started if the start is not known."""
-    start = format_time_ago(period.started_at_ms, now_ms)
+    start = format_age(period.started_at_ms, clock)
     return start if period.is_start_exact else f"before {start}"
 
 
-def format_period(period: ChampionPeriodView, now_ms: int) -> str:
+def format_period(period: ChampionPeriodView, clock: ClusterClock) -> str:
     """Describe when a period started and ended, and why."""
-    start = format_period_start(period, now_ms)
+    start = format_period_start(period, clock)
     if not period.ended_at_ms:
         span = f"since {start}"
     elif period.is_start_exact:
-        span = f"{start} for {format_duration(period.ended_at_ms - period.started_at_ms)}"
+        duration_ms = clock.compute_age_ms(period.started_at_ms) - clock.compute_age_ms(period.ended_at_ms)
+        span = f"{start} for {format_duration(duration_ms)}"
     else:
         span = start
     cause = _CAUSES[period.cause]
@@ -47,7 +49,7 @@ def format_period(period: ChampionPeriodView, now_ms: int) -> str:
     return f"{span}, {cause}{ending}{caveat}"
 
 
-def format_rollbacks(rollbacks: Iterable[ChampionPeriodView], now_ms: int) -> Iterator[str]:
+def format_rollbacks(rollbacks: Iterable[ChampionPeriodView], clock: ClusterClock) -> Iterator[str]:
     """Yield one line for each of the latest rollbacks of each config."""
     rollbacks_by_config: dict[str, list[ChampionPeriodView]] = defaultdict(list)
     for rollback in rollbacks:
@@ -58,7 +60,7 @@ def format_rollbacks(rollbacks: Iterable[ChampionPeriodView], now_ms: int) -> It
         for period in periods[-MAX_LISTED_ROLLBACKS:]:
             kind = "branch rollback" if period.cause is PeriodCause.BRANCH_ROLLBACK else "rollback"
             change = f"{kind}{_format_replaced_champion(period)} to g{period.generation}"
-            yield f"{config}: {change}, {format_period_start(period, now_ms)}{_format_reason(period)}"
+            yield f"{config}: {change}, {format_period_start(period, clock)}{_format_reason(period)}"
 
 
 def _format_replaced_champion(period: ChampionPeriodView) -> str:

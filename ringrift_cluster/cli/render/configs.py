@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.render.format import format_duration, format_time_ago, shorten_digest
+from ringrift_cluster.cli.render.format import format_age, format_duration, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.protocol.configs import (
@@ -19,6 +19,7 @@ from ringrift_cluster.protocol.configs import (
 from ringrift_cluster.protocol.overview import MachineTimeShares
 from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
 from ringrift_cluster.protocol.unit_warnings import format_amount
+from statemachine.clock import ClockGap, ClusterClock
 from statemachine.commands.configs import LimitKind
 
 
@@ -53,13 +54,12 @@ def format_machine_time(shares: MachineTimeShares | None) -> str:
     )
 
 
-def format_pause(config: ConfigView) -> str:
+def format_pause(config: ConfigView, gaps: tuple[ClockGap, ...] = ()) -> str:
     """Say when, by whom and why a config was paused."""
     author = f" by {config.paused_by}" if config.paused_by else ""
     reason = f": {config.pause_reason}" if config.pause_reason else ""
-    return (
-        f"paused {format_time_ago(config.paused_at_ms, config.clock_ms)}".removesuffix(" now").strip() + author + reason
-    )
+    age = format_age(config.paused_at_ms, ClusterClock(config.clock_ms, gaps))
+    return f"paused {age}".removesuffix(" now").strip() + author + reason
 
 
 def format_parameter_value(parameter: ConfigParameter) -> str:

@@ -7,6 +7,7 @@ from typing import Self
 from unicodedata import category
 
 from ringrift_cluster.cli.render.styles import Styled
+from statemachine.clock import ClusterClock
 from statemachine.types import HEX
 
 #: The words that the cluster puts before a program's error message.
@@ -76,10 +77,17 @@ def format_duration(ms: float) -> Quantity:
 
 
 def format_time_ago(at_ms: int, now_ms: int) -> Quantity:
-    """Format the time elapsed since a cluster clock timestamp. Return an empty string for 0, which means unset."""
-    if not at_ms:
-        return Quantity("")
-    return Quantity(f"{format_duration(now_ms - at_ms)} ago" if at_ms < now_ms else "now")
+    """Format the time elapsed since a wall clock timestamp. Return an empty string for 0, which means unset."""
+    return format_age(at_ms, ClusterClock(now_ms))
+
+
+def format_age(at_ms: int, clock: ClusterClock) -> Quantity:
+    """Format the real time since a cluster clock timestamp. Return an empty string for 0, which means unset."""
+    return format_elapsed_time(clock.compute_age_ms(at_ms)) if at_ms else Quantity("")
+
+
+def format_elapsed_time(age_ms: int) -> Quantity:
+    return Quantity(f"{format_duration(age_ms)} ago" if age_ms > 0 else "now")
 
 
 def format_byte_size(count: float) -> Quantity:

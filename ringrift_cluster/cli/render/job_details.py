@@ -5,34 +5,35 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from ringrift_cluster.cli.render.format import (
+    format_age,
     format_duration,
     format_key_values,
-    format_time_ago,
     get_first_line,
     summarize_error,
 )
 from ringrift_cluster.cli.render.styles import Style, join_styled, mark_verbatim, style_state, style_text
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable, Table
+from statemachine.clock import ClusterClock
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 
 #: Returns the table cell for each ID of a job.
 JobLabeler = Callable[[Iterable[str]], Mapping[str, str]]
 
 
-def build_jobs_table(rows: Sequence[Job], clock_ms: int, label_jobs: JobLabeler | None = None) -> Table:
+def build_jobs_table(rows: Sequence[Job], clock: ClusterClock, label_jobs: JobLabeler | None = None) -> Table:
     labels = label_jobs(job.job for job in rows) if label_jobs else {}
     cells: Cells = {
         "job": lambda job: labels.get(job.job, job.job),
         "status": _get_job_status,
-        "time": lambda job: _format_job_duration(job, clock_ms),
+        "time": lambda job: _format_job_duration(job, clock.now_ms),
         "details": lambda job: summarize_error(_describe_job_cause(job)) or _format_job_progress(job),
     }
     return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells)
 
 
-def format_job_details(job: Job, clock_ms: int, name: str = "") -> Iterator[Printable]:
+def format_job_details(job: Job, clock: ClusterClock, name: str = "") -> Iterator[Printable]:
     """Yield the job's state, the cause of that state and the next step, followed by the details."""
-    ended = f" {format_time_ago(job.finished_at_ms, clock_ms)}" if job.finished_at_ms else ""
+    ended = f" {format_age(job.finished_at_ms, clock)}" if job.finished_at_ms else ""
     yield format_headline(job.job, _get_job_status(job), f" on {job.peer}{ended}")
     has_failed = job.actual in (Actual.FAILED, Actual.LOST) and not job.replaced
     log_command = f"`ringrift-node logs {job.job}{' --follow' if job.actual in LIVE_JOB else ''}`"
@@ -45,7 +46,7 @@ def format_job_details(job: Job, clock_ms: int, name: str = "") -> Iterator[Prin
             "Work item": job.work,
             "Type": job.work_type,
             "Config": job.config,
-            "Run time": _format_job_duration(job, clock_ms),
+            "Run time": _format_job_duration(job, clock.now_ms),
             "Progress": _format_job_progress(job),
             "Metrics": job.metrics,
             "Outputs": [output.path for output in job.outputs],

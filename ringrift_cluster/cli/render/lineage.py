@@ -8,12 +8,13 @@ from collections.abc import Iterator, Mapping
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_duration, shorten_digest
 from ringrift_cluster.cli.render.money import format_cost
+from statemachine.clock import ClusterClock
 from statemachine.schema.models import Cost, Derivation, Source, Window
 from statemachine.settings.projects import DIRTY
 
 
 def format_provenance_lines(
-    value: Derivation, names: Mapping[str, str], finished_at_ms: int, currency: str
+    value: Derivation, names: Mapping[str, str], finished_at_ms: int, currency: str, clock: ClusterClock
 ) -> Iterator[tuple[str, str]]:
     """Yield a label and a text for each known part of a derivation.
 
@@ -26,7 +27,7 @@ def format_provenance_lines(
     if value.version:
         yield "code", labels[value.version]
     if value.window is not None:
-        yield "games", describe_training_window(value.window, finished_at_ms)
+        yield "games", describe_training_window(value.window, finished_at_ms, clock)
         yield "played by", _format_game_sources(value.window.models, {**names, "": "no model"})
         if {version.name for version in versions} - {"", value.version}:
             yield (
@@ -43,9 +44,11 @@ def format_code_version_count_prefix(count: int) -> str:
     return f"games from {count} versions: " if count > 1 else ""
 
 
-def describe_training_window(window: Window, finished_at_ms: int) -> str:
+def describe_training_window(window: Window, finished_at_ms: int, clock: ClusterClock) -> str:
     """Describe the number of games in a training window and their age at `finished_at_ms`."""
-    newest, oldest = (format_duration(finished_at_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
+    job_age_ms = clock.compute_age_ms(finished_at_ms)
+    newest = format_duration(clock.compute_age_ms(window.newest_ms) - job_age_ms)
+    oldest = format_duration(clock.compute_age_ms(window.oldest_ms) - job_age_ms)
     age = f"{newest} old" if newest == oldest else f"{newest} to {oldest} old"
     return f"{window.games:,} in {format_count(window.files, 'file')}, {age}"
 

@@ -19,6 +19,7 @@ from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, is
 from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE, PlayerTest, PlayerTestKind, PlayerTestResult
+from statemachine.clock import ClusterClock
 
 KIND_LABELS = {PlayerTestKind.GATING: "gating", PlayerTestKind.REGRESSION: "regression", PlayerTestKind.AB: "A/B"}
 #: The player and the opponent share a column, so that the score can never appear beside the wrong name.
@@ -42,11 +43,11 @@ CELLS: Cells = {
 }
 
 
-def format_test_table(tests: Sequence[PlayerTest], now_ms: int, *, has_more: bool, wide: bool) -> Iterator[Printable]:
+def format_test_table(
+    tests: Sequence[PlayerTest], clock: ClusterClock, *, has_more: bool, wide: bool
+) -> Iterator[Printable]:
     """Yield one row per test, and a line for each test that waits, is in doubt or has had failures."""
-    yield Table.from_objects(
-        tests, COLUMNS, CELLS, now_ms, empty="no tests; start one with `ringrift-node tests start`"
-    )
+    yield Table.from_objects(tests, COLUMNS, CELLS, clock, empty="no tests; start one with `ringrift-node tests start`")
     if not wide:
         yield from _format_notes(tests)
     if has_more:

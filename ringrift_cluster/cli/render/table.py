@@ -13,10 +13,10 @@ from ringrift_cluster.cli.render.format import (
     Abbreviated,
     Quantity,
     escape_to_one_line,
+    format_age,
     format_byte_size,
     format_duration,
     format_key_values,
-    format_time_ago,
     shorten_digest,
 )
 from ringrift_cluster.cli.render.shorten import measure_display_width, shorten_ids, shorten_text
@@ -30,6 +30,7 @@ from ringrift_cluster.cli.render.styles import (
     style_text,
 )
 from ringrift_cluster.cli.render.suggested_commands import BARE_COMMAND, add_given_options
+from statemachine.clock import ClusterClock
 from statemachine.types import is_valid_id
 
 #: Maps a column name to a function that computes the cell value from a row.
@@ -38,6 +39,8 @@ Cells = Mapping[str, Callable[[Any], object]]
 COLUMN = re.compile("([^=:]+)=?([^:]*):?(.*)")
 #: A column or field whose name starts with this mark is shown only with `-o wide`.
 WIDE_MARK = "+"
+#: The clock of a table without ages.
+UNUSED_CLOCK = ClusterClock()
 #: Columns and fields whose values are coloured as states.
 STATE_NAMES = frozenset({"status", "state", "result", "verdict", "health"})
 #: The separator between columns, and the indentation of details.
@@ -62,13 +65,18 @@ class Table:
 
     @classmethod
     def from_objects(
-        cls, rows: Iterable[Any], columns: str, cells: Cells | None = None, now_ms: int = 0, empty: str = "none"
+        cls,
+        rows: Iterable[Any],
+        columns: str,
+        cells: Cells | None = None,
+        clock: ClusterClock = UNUSED_CLOCK,
+        empty: str = "none",
     ) -> Table:
         """Build a table from objects and a column specification such as `games node=peer.name +score=wins:.1%`.
 
         Each column has the form `[+]NAME[=FIELD][:FORMAT]`. An underscore in NAME is printed as a space, and FIELD
-        defaults to NAME. FORMAT is a Python format specification, `bytes`, `duration` for milliseconds, or `ago` for a
-        cluster clock timestamp relative to `now_ms`. `cells` provides the functions for computed columns, by NAME.
+        defaults to NAME. FORMAT is a Python format specification, `bytes`, `duration` for milliseconds, or `ago` for
+        the age of a timestamp on `clock`. `cells` provides the functions for computed columns, by NAME.
         """
         names, getters = [], []
         for match in filter(None, map(COLUMN.fullmatch, columns.split())):
@@ -76,7 +84,7 @@ class Table:
             name = marked_name.removeprefix(WIDE_MARK)
             names.append(marked_name.replace("_", " ").strip())
             getters.append(((cells or {}).get(name) or attrgetter(field or name), format_spec))
-        values = [[_format_cell(get(row), format_spec, now_ms) for get, format_spec in getters] for row in rows]
+        values = [[_format_cell(get(row), format_spec, clock) for get, format_spec in getters] for row in rows]
         return cls(names, values, empty)
 
     def render_lines(self, width: int = sys.maxsize, *, wide: bool = False) -> Iterator[str]:
@@ -208,7 +216,7 @@ def _format_named_value(name: str, value: object) -> str:
     return style_state(text) if is_state else text
 
 
-def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
+def _format_cell(value: Any, format_spec: str = "", clock: ClusterClock = UNUSED_CLOCK) -> str:
     """Format a cell value as human-readable text on one line."""
     match value:
         case None:
@@ -220,7 +228,7 @@ def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
         case list() | tuple():
             return escape_to_one_line(", ".join(value))
     if format_spec == "ago":
-        return format_time_ago(value, now_ms)
+        return format_age(value, clock)
     if format_spec == "bytes":
         return format_byte_size(value)
     if format_spec == "duration":

@@ -7,10 +7,12 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
+import msgspec
 import pytest
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
+from statemachine.clock import ClockGap, ClusterClock
 from tests.support.http_server import serve_app
 from tests.system.dashboard.page import Page
 
@@ -38,6 +40,15 @@ def call_module(page: Page, module: str, function: str, cases: list[Any]) -> Any
 def parse_label(label: str) -> float:
     text = label.replace(",", "").replace("\N{MINUS SIGN}", "-")
     return float(text[:-1] + SUFFIXES.get(text[-1], text[-1]))
+
+
+def test_the_dashboard_computes_the_same_ages_as_the_command_line(page: Page) -> None:
+    clock = ClusterClock(90_000, (ClockGap(10_000, 3_600_000), ClockGap(50_000, 60_000)))
+    status = {"clock_ms": clock.now_ms, "clock_gaps": msgspec.to_builtins(clock.gaps)}
+    times_ms = [0, 10_000, 10_001, 50_000, 50_001, 90_000]
+    cases = [(status, at_ms) for at_ms in times_ms] + [({"clock_ms": 90_000}, 10_000)]
+    function = "({ store, computeAgeMs }, [status, atMs]) => { store.status = status; return computeAgeMs(atMs) }"
+    assert call_module(page, "polling", function, cases) == [*map(clock.compute_age_ms, times_ms), 80_000]
 
 
 def test_value_labels_are_distinct_and_exact_at_any_range(page: Page) -> None:

@@ -198,6 +198,7 @@ def test_a_growth_attempt_is_listed_on_the_card_of_its_config(page: Page, url: s
 @pytest.mark.parametrize("fleet", [lambda: Fleet(peers=1, profile=None)], indirect=True)
 def test_a_cluster_without_a_config_explains_how_to_create_one(page: Page, url: str) -> None:
     page.open(url)
-    page.wait_for_text("ringrift-node init", "#welcome")
+    for command in ("train othello", "init", "fleet create"):
+        page.wait_for_text(f"ringrift-node {command}", "#welcome")
     assert find_violations(page) == []
     assert page.console_messages() == []

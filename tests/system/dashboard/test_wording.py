@@ -35,8 +35,9 @@ Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBa
     const parts = outageBanner().flat().filter(Boolean)
     return parts.flatMap((part) => (part.localName === 'ol' ? [...part.children] : part)).map((e) => e.textContent)
   }
+  store.status = { clock_ms: 3_600_000 }
   done([
-    ...games.map((list) => progressHeading(list, 3_600_000)), '',
+    ...games.map((list) => progressHeading(list)), '',
     ...branches.map((list) => branchesHeading(list, '')), '',
     ...[[['v1']], [['v1', 'v2']], [[], {}], [[], { status: 401, message: 'DETAIL' }]].flatMap((c) => outage(...c)),
   ])

@@ -18,6 +18,7 @@ from ringrift_cluster.monitoring.champion_history import compute_elo_change, sam
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.history import History, SeriesSummary
 from ringrift_cluster.protocol.models import ModelView
+from statemachine.clock import ClusterClock
 from statemachine.commands.branches import StartBranches
 from statemachine.commands.matches import RecordMatch
 from statemachine.query_results import Ranking
@@ -84,8 +85,8 @@ async def test_a_model_lists_its_promotion_and_its_rollback(api):
     first, restored = view.periods
     assert (first.cause, restored.cause) == (PeriodCause.OPERATOR, PeriodCause.ROLLBACK)
     assert first.ended_at_ms < restored.started_at_ms == view.model.promoted_at_ms
-    now_ms = restored.started_at_ms + 5_000
-    for line in (format_period(restored, now_ms), *format_rollbacks([restored], now_ms)):
+    clock = ClusterClock(restored.started_at_ms + 5_000)
+    for line in (format_period(restored, clock), *format_rollbacks([restored], clock)):
         assert all(part in line for part in ("g3", "too weak", "5 s"))
     periods = (await api.get(f"/models?config={CONFIG}")).json()["periods"]
     assert [period.get("is_rolled_back", False) for period in periods] == [False, False, True, False]
