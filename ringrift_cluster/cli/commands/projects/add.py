@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import tempfile
 from pathlib import Path
@@ -30,6 +31,7 @@ from ringrift_cluster.projects import (
     wizard,
 )
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.ownership import ForeignConfigError
 from ringrift_cluster.projects.project_paths import find_registered_spelling, normalize_project_path
 
 ProjectOption = Annotated[
@@ -78,10 +80,37 @@ def register_project(
 
     The project's code is distributed to the nodes, and the pipeline runs its programs.
     """
-    result, keys = add_project(
-        call, checkout, python, config, gpus, of_project, trial=trial, reset=reset, in_place=in_place, dry_run=dry_run
-    )
+    try:
+        result, keys = add_project(
+            call,
+            checkout,
+            python,
+            config,
+            gpus,
+            of_project,
+            trial=trial,
+            reset=reset,
+            in_place=in_place,
+            dry_run=dry_run,
+            may_take_over=bool(config),
+        )
+    except ForeignConfigError as error:
+        raise refuse_foreign_config(error, "projects add", checkout) from error
     print_next_steps(call, result, keys)
+
+
+def refuse_foreign_config(error: ForeignConfigError, command: str, checkout: Path) -> Exit:
+    """Print the error with one command that continues the owner's run, and one that starts another run."""
+    directory = shlex.quote(str(normalize_project_path(checkout)))
+    continuation = f"{command} {directory} --project {shlex.quote(error.owner.project)}"
+    if not error.owner.project:
+        continuation = f"projects add {directory} --in-place --config {error.config}"
+    return fail(
+        f"{error}, so nothing was changed.\n"
+        f"To continue that run with this directory's code, run `ringrift-node {continuation}`.\n"
+        f"To start another run, run `ringrift-node {command} {directory} --config {error.unused_name}`.",
+        EXIT_USAGE,
+    )
 
 
 def print_next_steps(call: CliContext, result: RegistrationResult, keys: tuple[str, ...]) -> None:
@@ -101,8 +130,12 @@ def add_project(
     reset: bool = False,
     in_place: bool = False,
     dry_run: bool = False,
+    may_take_over: bool = False,
 ) -> tuple[RegistrationResult, tuple[str, ...]]:
-    """Try and register a project, print the result, and return it with the project's configs. Exit if that fails."""
+    """Try and register a project, print the result, and return it with the project's configs. Exit if that fails.
+
+    Raises ForeignConfigError if another project owns one of the configs, unless `may_take_over` is set.
+    """
     checkout = normalize_project_path(checkout)
     try:
         if not dry_run and wizard.should_run_wizard(checkout):
@@ -112,7 +145,9 @@ def add_project(
         with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             checkout = find_registered_spelling({row.name: row for row in client.settings().settings}, checkout)
             interpreter = manifest.find_python(checkout, python)
-            registration = ProjectRegistration(client, checkout, interpreter, gpus, config, of_project)
+            registration = ProjectRegistration(
+                client, checkout, interpreter, gpus, config, of_project, may_take_over=may_take_over
+            )
             if in_place and registration.project.build.model:
                 raise BadProject("`model` in [build] needs a project that the nodes build; omit --in-place")
             if trial and not dry_run:
@@ -140,6 +175,8 @@ def add_project(
             call.emit(result, format_registration_result)
             if succeeded and stages and jobs and not call.as_json and not registration.project.evaluation_only:
                 wait_for_first_job(client, registration.keys[0])
+    except ForeignConfigError:
+        raise
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     if not succeeded:

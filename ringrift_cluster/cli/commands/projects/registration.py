@@ -20,7 +20,7 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
@@ -28,6 +28,7 @@ from ringrift_cluster.projects import capabilities as abilities
 from ringrift_cluster.projects import (
     code_versions,
     manifest,
+    ownership,
     player_counts,
     requirements,
     setting_changes,
@@ -65,7 +66,15 @@ class ProjectRegistration:
     """The state of one `projects add` run. Call the methods in the order in which they are defined."""
 
     def __init__(
-        self, client: Client, checkout: Path, python: str, gpus: bool | None, configs: list[str] | None, name: str
+        self,
+        client: Client,
+        checkout: Path,
+        python: str,
+        gpus: bool | None,
+        configs: list[str] | None,
+        name: str,
+        *,
+        may_take_over: bool = False,
     ) -> None:
         """Read the project and the cluster settings. Raises BadProject."""
         self._client = client
@@ -98,6 +107,7 @@ class ProjectRegistration:
         if self._level < STDIO_FILES and any(program.stdio != "auto" for program in programs.values()):
             raise BadProject(f"`stdio` {format_feature_level_requirement(STDIO_FILES, self._level)}")
         self.keys = tuple(configs or project.configs)
+        self._check_owners(project.checkout, may_take_over=may_take_over)
         identity = str(project.checkout), self._name
         self._foreign_templates = setting_changes.find_templates_of_other_projects(
             self._current_settings, identity, self.keys
@@ -106,12 +116,33 @@ class ProjectRegistration:
             self._current_settings, self._name, project.checkout
         )
         project = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
+        project = self._keep_template_names(project)
         self.project = stop_targets.apply_stop_targets(project, self._current_settings, self._level)
         self.configs = {key: self._build_config(self.project, key) for key in self.keys}
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedCodeVersion | None = None
         _print_unit_values(project.checkout)
+
+    def _check_owners(self, checkout: Path, *, may_take_over: bool) -> None:
+        for key in self.keys:
+            owner = ownership.find_config_owner(self._current_settings, key)
+            if owner is None or owner.is_project(self._name, checkout):
+                continue
+            if not may_take_over:
+                unused_name = ownership.choose_unused_config_name(self._current_settings, key)
+                raise ownership.ForeignConfigError(key, owner, checkout, unused_name)
+            print_warnings(f"--config {key} takes this config away from {owner}")
+
+    def _keep_template_names(self, project: Project) -> Project:
+        """Template names begin with the name of the first directory, which may have been renamed since."""
+        settings = self._current_settings
+        for key in (*self.keys, *setting_changes.list_project_game_configs(settings, self._name)):
+            owner = ownership.find_config_owner(settings, key)
+            # The owners have been checked, so a directory that was registered in place is handed over on request.
+            if owner is not None and owner.project in ("", self._name):
+                return ownership.keep_registered_template_names(project, settings, key)
+        return project
 
     def _build_config(self, project: Project, key: str) -> GameConfig:
         config = manifest.build_game_config(project, key)
@@ -281,7 +312,7 @@ class ProjectRegistration:
         if reset and succeeded and not dry_run:
             self._clear_overrides(latest_configs)
         for key, digest in initial_models.items():
-            self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
+            self._client.promote(key, digest, "it is the first model, and has not been trained yet")
         if succeeded and (written or packed):
             notes = notes + describe_running_tests(self._client, self.keys)
         selected_version = setting_changes.find_active_code_version(current_settings, self._name)

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 
 from executors.jobs.project_build import BuildFailed
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
-from ringrift_cluster.cli.commands.projects.add import ProjectOption, add_project, print_next_steps
+from ringrift_cluster.cli.commands.projects.add import (
+    ProjectOption,
+    add_project,
+    print_next_steps,
+    refuse_foreign_config,
+)
 from ringrift_cluster.cli.commands.projects.registration_output import RegistrationResult
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
@@ -27,6 +32,7 @@ from ringrift_cluster.projects import code_versions, setting_changes
 from ringrift_cluster.projects import manifest as project
 from ringrift_cluster.projects.code_versions import ProjectUpdateResult
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
+from ringrift_cluster.projects.ownership import ForeignConfigError
 from ringrift_cluster.projects.project_paths import find_registered_spelling, normalize_project_path
 from ringrift_cluster.protocol.models import ModelFilter
 
@@ -53,7 +59,13 @@ def upload_project_code(
 
     Running jobs keep their code version, and running tests keep their conditions.
     """
-    if registration := update_project(call, checkout, of_project, trial=trial):
+    try:
+        registration = update_project(call, checkout, of_project, trial=trial)
+    except ForeignConfigError as error:
+        raise refuse_foreign_config(
+            error, "projects add", project.find_enclosing_project(checkout or Path())
+        ) from error
+    if registration:
         print_next_steps(call, *registration)
 
 
