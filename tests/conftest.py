@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import signal
 import ssl
 from collections.abc import Generator, Iterator
 from functools import cache, wraps
@@ -23,6 +24,8 @@ GC_THRESHOLD = 50_000
 
 
 def pytest_configure() -> None:
+    # A run in the background ignores SIGINT, and so would the commands that the tests interrupt.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     gc.set_threshold(GC_THRESHOLD)
 
 

@@ -53,6 +53,13 @@ class Extension:
         """Check a game for `train`, if the feature can train games by name. Exit if the game is unsuitable."""
         return None
 
+    def find_game(self, client: Client, config: str) -> str | None:
+        """If the feature trains a config, return the name of its game in OpenSpiel, or else an empty string."""
+        return None
+
+    def move_config_to_gpus(self, client: Client, config: str) -> None:
+        """Make a config for which `find_game` has returned a game continue on GPUs."""
+
     def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:
         """Perform `games add` if the feature reads the games of the importer's config."""
         return None

@@ -87,8 +87,13 @@ def find_local_voter(settings: Settings) -> Member:
     return stored_voter or new_voter
 
 
-def _read_only_voter(data_dir: Path, new_voter: Member) -> Member | None:
+def find_stored_local_voter(data_dir: Path) -> Member | None:
     """Return the local node that has used a data directory, or None if no node has. Raises SettingsError."""
+    return _read_only_voter(data_dir, parse_member(f"127.0.0.1:{DEFAULT_PORT}"))
+
+
+def _read_only_voter(data_dir: Path, new_voter: Member) -> Member | None:
+    """Like `find_stored_local_voter`. `new_voter` provides the ports if the directory has stored none."""
     stored_id = read_stored_node_id(data_dir)
     has_log = DataDir(data_dir).journal_file.exists()
     if stored_id is None and not has_log:
@@ -103,9 +108,11 @@ def _read_only_voter(data_dir: Path, new_voter: Member) -> Member | None:
     if not voters and stored_id is not None and _LOCAL_NODE_ID.fullmatch(stored_id):
         # The first start ended before it had stored the voters, for example because its port was in use.
         return replace(new_voter, id=stored_id)
+    if stored_id is None and len(voters) == 1:
+        stored_id = voters[0].node  # A restored directory gets its ID file at the first start.
     if [voter.node for voter in voters] != [stored_id]:
         raise OtherClusterError(
-            f"the data directory {data_dir} belongs to node {stored_id} of a cluster with other voters"
+            f"the data directory {data_dir} belongs to {stored_id or 'a node'} in a cluster with other voters"
         )
     url = urlsplit(voters[0].url)
     if url.scheme != "http" or not is_loopback(url.hostname or ""):

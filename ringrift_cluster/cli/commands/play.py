@@ -10,6 +10,7 @@ import msgspec
 
 from executors.engines import positions
 from executors.engines.protocol import Turn
+from ringrift_cluster.cli.commands.train.local_run import use_local_run
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -34,6 +35,7 @@ def play_against_model(
 
     With --json, the complete game is printed when it ends.
     """
+    call = use_local_run(call)
     config, model = choose_config_and_model(call.client, config, model)
     game = _InteractiveGame(call.client, config, model, player, quiet=call.as_json)
     try:

@@ -8,6 +8,10 @@ from contextlib import AbstractContextManager, contextmanager
 from types import FrameType
 
 
+class Terminated(KeyboardInterrupt):
+    """The command was ended by something other than Ctrl-C, such as a closed terminal or a logout."""
+
+
 @contextmanager
 def catch_termination_signals() -> Iterator[Callable[[], bool]]:
     """Catch SIGINT, SIGTERM and SIGHUP, and yield a function that returns whether any of them was received."""
@@ -21,15 +25,19 @@ def catch_termination_signals() -> Iterator[Callable[[], bool]]:
 
 
 def treat_termination_as_interrupt() -> AbstractContextManager[None]:
-    """Raise KeyboardInterrupt for SIGTERM and SIGHUP too, so that the command's cleanup runs."""
-    return _handle_termination_signals(signal.default_int_handler)
+    """Raise `Terminated` for SIGTERM and SIGHUP, so that the command's cleanup runs as it does after Ctrl-C."""
+
+    def raise_interrupt(number: int, frame: FrameType | None) -> None:
+        raise KeyboardInterrupt if number == signal.SIGINT else Terminated
+
+    return _handle_termination_signals(raise_interrupt)
 
 
 @contextmanager
 def _handle_termination_signals(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # `nohup` ignores it.
-        numbers.append(signal.SIGHUP)
+    numbers = [signal.SIGTERM]
+    # `nohup` ignores SIGHUP, and a script's background commands ignore the SIGINT that is meant for its foreground.
+    numbers += [number for number in (signal.SIGINT, signal.SIGHUP) if signal.getsignal(number) is not signal.SIG_IGN]
     previous_handlers = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield

@@ -50,6 +50,17 @@ class LearnerExtension(Extension):
 
         return plan_default_config(game, gpu=gpu)
 
+    def find_game(self, client: Client, config: str) -> str | None:
+        from ringrift_cluster.extensions.learner.record_converter import find_learned_game
+
+        learned = find_learned_game(client, config)
+        return learned.game.openspiel if learned else None
+
+    def move_config_to_gpus(self, client: Client, config: str) -> None:
+        from ringrift_cluster.extensions.learner.gpu_switch import move_config_to_gpus
+
+        move_config_to_gpus(client, config)
+
     def import_games(self, importer: GameImporter, paths: Sequence[Path]) -> GameImportSummary | None:
         from ringrift_cluster.extensions.learner.import_games import import_learner_games
         from ringrift_cluster.extensions.learner.record_converter import find_learned_game

@@ -28,6 +28,7 @@ from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requi
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.mature_batch import schedule_mature_batch
+from ringrift_cluster.extensions.learner.record_converter import find_learned_game
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
@@ -157,10 +158,14 @@ def plan_default_config(game: str, *, gpu: bool) -> Callable[[CliContext, str], 
     facts = _measure_game(game)
 
     def create_default_config(call: CliContext, name: str) -> bool:
-        game, _ = _create_openspiel_config(call, name, facts, {}, {}, gpu=gpu, by="cli", accepts_other_settings=True)
-        if game.created:
-            call.emit(game, lambda value: _format_created_game(value, None))
-        return game.created
+        result, _ = _create_openspiel_config(call, name, facts, {}, {}, gpu=gpu, by="cli", accepts_other_settings=True)
+        if result.created:
+            call.emit(result, lambda value: _format_created_game(value, None))
+        elif (learned := find_learned_game(call.client, name)) and learned.game.openspiel == facts.rules:
+            return False
+        else:
+            raise fail(f"the config {name} exists and does not train {game}; choose another --config.", EXIT_USAGE)
+        return True
 
     return create_default_config
 

@@ -40,6 +40,8 @@ SAMPLES_PER_POSITION = 4
 CPU_SAMPLES_PERCENT = 125
 #: The most cores that a self-play job on a GPU uses for its search processes. A smaller machine grants fewer.
 GPU_SELFPLAY_CORES = 8
+GPU_NEEDS = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=7 * GIB)
+GPU_JOB_MS = 120_000
 WINDOW_GROWTH_PERCENT = 50
 #: The `score_span` of new configs on CPUs. It has not been measured with the deeper search of a config on GPUs.
 _CPU_SCORE_SPAN = "8"
@@ -77,7 +79,7 @@ def build_openspiel_game_config(
     has_fixed_depth: bool = False,
 ) -> GameConfig:
     """Return the config that trains an OpenSpiel game in a cluster at a feature level."""
-    needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=7 * GIB) if gpu else Needs(cpu_slots=1)
+    needs = GPU_NEEDS if gpu else Needs(cpu_slots=1)
     config = build_builtin_game_config(sizes, needs, replace(needs, ram_bytes=TRAINING_RAM_BYTES) if gpu else needs)
 
     def bind_stage_to_game(stage: Stage) -> Stage:
@@ -219,7 +221,7 @@ def _choose_first_architecture_defaults(facts: OpenSpielGameProperties, *, gpu: 
         simulations=64,
         games_per_job=256,
         concurrent_games=256,
-        job_ms=120_000,
+        job_ms=GPU_JOB_MS,
         stock=1,
         games_between=_count_games(facts, window_positions // 8, max_games=20_000),
         window_games=_count_games(facts, window_positions, max_games=160_000),

@@ -11,25 +11,32 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import click
 from click.core import ParameterSource
 
 from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.cli.commands.train.port_owner import is_port_of_this_user
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
-from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals, treat_termination_as_interrupt
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, build_missing_home_warning
-from ringrift_cluster.config.members import Member, SettingsError, parse_member, read_stored_node_id
+from ringrift_cluster.config.members import Member, SettingsError, parse_member
+from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node.local_node import OtherClusterError, find_folder_of_saved_cluster, find_local_voter
+from ringrift_cluster.raft.data_dir import DataDir
+from ringrift_cluster.raft.errors import DataDirLocked
 from statemachine.feature_levels import BASE_LEVEL
 
 LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
+#: The variables that select a local run.
+NODE_VARIABLES = ("RINGRIFT_CONFIG", "RINGRIFT_DATA_DIR", "RINGRIFT_PORT")
 #: At this size, the log is renamed before the node starts, and replaces the previous such file.
 MAX_LOG_BYTES = 16 << 20
 CONNECT_TIMEOUT_S, POLL_INTERVAL_S = 2.0, 0.1
@@ -54,30 +61,105 @@ class LocalNodePlan:
         return self.data_dir / LOG_FILE
 
 
+class ForeignNodeError(Exception):
+    """Another user's program listens on the port of the local node."""
+
+    def __init__(self, node: Member, *, has_stored_port: bool) -> None:
+        own_advice = "to train on your own node, set RINGRIFT_PORT to a free port, such as 8780"
+        if has_stored_port:
+            own_advice = (
+                "your local run has the same port, so free that port, or set RINGRIFT_DATA_DIR and RINGRIFT_PORT"
+            )
+        super().__init__(
+            f"the server at {node.url} belongs to another user, under whose account the training would run; "
+            f"{own_advice}. To use that server deliberately, pass --api {node.url}."
+        )
+
+
 def find_cluster(call: CliContext) -> str | LocalNodePlan:
     """Return the addresses of the cluster to use, or else the local node to start. Exit if neither is certain."""
-    if _is_cluster_configured(call):
+    if is_cluster_configured(call):
         return call.api
-    default_node = parse_member(DEFAULT_API.removeprefix("http://"))
     try:
         settings = load_node_settings({})
-        node = parse_member(f"{default_node.host}:{settings.port}") if settings.port else default_node
-        if _is_listening(node):
-            return node.url
-        node = find_local_voter(settings)
-        is_new = read_stored_node_id(settings.data_dir) is None
+        cluster = _find_local_cluster(settings)
     except OtherClusterError as error:
         raise fail(
             f"no node responds at {DEFAULT_API}, and `train` does not start a local node, because {error.reason}. "
             "Start that cluster's node, or specify its address with --api.",
             EXIT_UNAVAILABLE,
         ) from error
-    except SettingsError as error:
+    except (SettingsError, ForeignNodeError) as error:
         raise fail(str(error), EXIT_USAGE) from error
-    return node.url if _is_listening(node) else LocalNodePlan(node, settings.data_dir, is_new)
+    if isinstance(cluster, str) and "data_dir" in settings.model_fields_set and not is_node_running(settings.data_dir):
+        print_warnings(
+            f"the node that is running at {cluster} has another data directory, so {settings.data_dir} is not used; "
+            "to use it, stop that node, or set RINGRIFT_PORT to a free port"
+        )
+    return cluster
 
 
-def _is_cluster_configured(call: CliContext) -> bool:
+def _find_local_cluster(settings: Settings) -> str | LocalNodePlan:
+    """Raises SettingsError and ForeignNodeError."""
+    default_node = parse_member(DEFAULT_API.removeprefix("http://"))
+    node = parse_member(f"{default_node.host}:{settings.port}") if settings.port else default_node
+    try:
+        voter = find_local_voter(settings)
+    except SettingsError:
+        if not _is_own_node_listening(node, has_stored_port=False):
+            raise
+        return node.url
+    is_new = not DataDir(settings.data_dir).journal_file.exists()
+    if _is_own_node_listening(voter, has_stored_port=not is_new):
+        return voter.url
+    return LocalNodePlan(voter, settings.data_dir, is_new)
+
+
+def _is_own_node_listening(node: Member, *, has_stored_port: bool) -> bool:
+    """Raises ForeignNodeError."""
+    if not _is_listening(node):
+        return False
+    if is_port_of_this_user(node.port):
+        return True
+    # The node may have exited between the two checks.
+    if _is_listening(node):
+        raise ForeignNodeError(node, has_stored_port=has_stored_port)
+    return False
+
+
+def is_node_running(data_dir: Path) -> bool:
+    try:
+        with DataDir(data_dir).shared_lock():
+            return False
+    except DataDirLocked:
+        return True
+    except OSError:
+        return False
+
+
+def connect_to_local_run(call: CliContext) -> CliContext:
+    """Return a context for this user's local run, whose stopped node is started until the command ends.
+
+    Return `call` itself if a cluster is configured, or if there is no such run.
+    """
+    if is_cluster_configured(call):
+        return call
+    try:
+        cluster = _find_local_cluster(load_node_settings({}))
+    except (SettingsError, ForeignNodeError):
+        return call
+    context = click.get_current_context()
+    if isinstance(cluster, LocalNodePlan):
+        is_default_node_running = _is_listening(parse_member(DEFAULT_API.removeprefix("http://")))
+        # Without a variable, the command has always used the node at the default address.
+        if cluster.is_new or (is_default_node_running and not any(map(os.environ.get, NODE_VARIABLES))):
+            return call
+        context.with_resource(treat_termination_as_interrupt())
+        context.with_resource(run_local_node(cluster))
+    return context.with_resource(replace(call, api=cluster if isinstance(cluster, str) else cluster.url))
+
+
+def is_cluster_configured(call: CliContext) -> bool:
     """Credentials count too, because the default address may be a tunnel that is down."""
     has_address = click.get_current_context().get_parameter_source("api") is not ParameterSource.DEFAULT
     has_credentials = call.token_file is not None or any(map(os.environ.get, CONNECTION_VARIABLES))
@@ -130,6 +212,8 @@ class LocalNode:
             ]
         cause = f"{errors[-1].removeprefix('ringrift-node: ').rstrip('.')}; " if errors else ""
         ending = f"has exited with code {code}"
+        if code == 0:
+            ending = "was stopped by another command"
         if code < 0:
             ending = f"was killed by signal {-code}"
             cause = "its jobs keep running for some minutes, and repeating this command takes them over; "
@@ -171,10 +255,14 @@ def run_local_node(plan: LocalNodePlan) -> Iterator[LocalNode | None]:
             plan.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (plan.data_dir / START_LOCK_FILE).open("ab") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)
-                if not _is_listening(plan.voter):
+                if not _is_own_node_listening(plan.voter, has_stored_port=not plan.is_new):
                     node = LocalNode(plan)
                     cleanups.callback(node.stop)
                     node.wait_until_ready()
+                    # Another user's node may have taken the port while this node was starting.
+                    _is_own_node_listening(plan.voter, has_stored_port=not plan.is_new)
+        except ForeignNodeError as error:
+            raise fail(str(error), EXIT_USAGE) from error
         except OSError as error:
             reason = diagnose_error(plan.data_dir, error)
             raise fail(

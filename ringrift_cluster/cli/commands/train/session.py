@@ -2,36 +2,35 @@
 
 from __future__ import annotations
 
-import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
-from ringrift_cluster.cli.commands.train.cluster import LocalNode, find_cluster, run_local_node
+from ringrift_cluster.cli.commands.train.cluster import LocalNode, find_cluster, is_cluster_configured, run_local_node
+from ringrift_cluster.cli.commands.train.devices import exit_unless_local_gpu_works
+from ringrift_cluster.cli.commands.train.messages import SessionMessages, list_views
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget
-from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_summary, print_timed_line
+from ringrift_cluster.cli.commands.train.view import TrainingView, is_paused_at_limit, print_timed_line
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, exit_code_for_error, fail
-from ringrift_cluster.cli.core.interrupts import treat_termination_as_interrupt
-from ringrift_cluster.cli.render.configs import format_pause
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.core.interrupts import Terminated, treat_termination_as_interrupt
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.styles import Style
-from ringrift_cluster.cli.render.table import Fields
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import ALL_ROWS
-from ringrift_cluster.protocol.configs import ConfigView
+from ringrift_cluster.protocol.configs import STOPPED_BY_TRAIN
 from statemachine.commands.jobs import StopJob
 from statemachine.origins import is_pipeline_item
 
 REFRESH_INTERVAL_S = 1.0
-PAUSE_REASON = "`train` was stopped"
 
 
 def run_training_session(call: CliContext, training_target: TrainingTarget) -> None:
     cluster = find_cluster(call)
     training_target.check(is_cluster_new=not isinstance(cluster, str) and cluster.is_new)
+    if training_target.gpu and not isinstance(cluster, str):
+        exit_unless_local_gpu_works()
     with ExitStack() as cleanups:
         cleanups.enter_context(treat_termination_as_interrupt())
         node = None if isinstance(cluster, str) else cleanups.enter_context(run_local_node(cluster))
@@ -42,73 +41,45 @@ def run_training_session(call: CliContext, training_target: TrainingTarget) -> N
 def _train_on_cluster(call: CliContext, target: TrainingTarget, node: LocalNode | None) -> None:
     client = call.client
     _connect_to_cluster(call)
+    if target.gpu and node is None and _is_single_local_node(call):
+        exit_unless_local_gpu_works()
     last_seq = max((event.seq for event in client.events(last=1)), default=0)
-    first_url = client.session.current_url
+    messages = SessionMessages(call, target, node, client.session.current_url)
     configs = earlier_configs = target.find_configs(client)
     # The configs that this command has created or resumed. Any other config belongs to whoever started it.
     started_configs: set[str] = set()
+    was_ctrl_c_pressed = False
     try:
-        with suppress(KeyboardInterrupt):
-            try:
-                started_configs.update(target.create_or_update_configs(call))
-            except KeyboardInterrupt:
-                # Ctrl-C can arrive after a new config has started to train.
-                started_configs.update(set(target.find_configs(client)) - set(earlier_configs))
-                raise
-            finally:
-                configs = target.find_configs(client)
-            _resume_configs(client, configs, started_configs)
-            _print_greeting(call, node, configs, is_watching=node is None and not started_configs)
-            _follow_training(TrainingView(client, configs, last_seq), node)
+        try:
+            created_configs = target.create_or_update_configs(call)
+            started_configs.update(created_configs)
+        except KeyboardInterrupt:
+            # Ctrl-C can arrive after a new config has started to train.
+            started_configs.update(set(target.find_configs(client)) - set(earlier_configs))
+            raise
+        finally:
+            configs = target.find_configs(client)
+        _resume_configs(messages, configs, target.limits, started_configs)
+        messages.print_greeting(configs, created_configs, is_watching=node is None and not started_configs)
+        _follow_training(TrainingView(client, configs, last_seq), node, ends_at_limit=bool(target.limits))
+    except KeyboardInterrupt as interruption:
+        was_ctrl_c_pressed = not isinstance(interruption, Terminated)
     finally:
-        if node is None:
+        if node is None and was_ctrl_c_pressed:
             _stop_training(client, sorted(started_configs), stops_jobs=True)
-        elif node.is_running:
+        elif node is not None and node.is_running:
             # The training of every config has started with the node.
             _stop_training(client, configs, stops_jobs=False)
     if not configs:
         raise KeyboardInterrupt
-    # An unreachable cluster has already been reported, and the state of its configs is unknown.
-    with suppress(ClientError), client.session.without_retries():
-        _print_final_state(call, target, configs, node, first_url)
+    # An unreachable cluster has already been reported, and a terminal that has been closed refuses any output.
+    with suppress(ClientError, OSError), client.session.without_retries():
+        messages.print_farewell(configs)
 
 
-def _print_final_state(
-    call: CliContext, target: TrainingTarget, configs: Sequence[str], node: LocalNode | None, first_url: str
-) -> None:
-    client = call.client
-    for row in fetch_rows(client, configs):
-        print_text(format_summary(row))
-    if node is not None and (other_configs := _list_other_training_configs(client, configs)):
-        print_text(f"The local node stops too, and with it the training of {', '.join(other_configs)}.")
-    views = [view for view in client.configs().configs if view.config in configs]
-    api_option = _format_api_option(call, first_url)
-    for view in views:
-        if _is_paused_at_limit(view):
-            print_text(_describe_reached_limit(view, api_option))
-        elif not view.paused:
-            print_text(
-                f"{view.config} keeps training. To stop it, run `ringrift-node pause {view.config}{api_option}`."
-            )
-    if any(view.paused and not _is_paused_at_limit(view) for view in views):
-        command = f"ringrift-node train {shlex.quote(target.text)}{api_option}"
-        print_text(f"Training is paused. To continue, run `{command}`.")
-
-
-def _format_api_option(call: CliContext, first_url: str) -> str:
-    """Return the option that a suggested command needs if the only configured node has failed, or an empty string."""
-    current_url = call.client.session.current_url
-    has_alternatives = "," in call.api
-    return "" if has_alternatives or current_url == first_url else f" --api {shlex.quote(current_url)}"
-
-
-def _is_paused_at_limit(view: ConfigView) -> bool:
-    return view.paused and bool(view.limits) and not view.paused_by
-
-
-def _describe_reached_limit(view: ConfigView, api_option: str = "") -> str:
-    command = f"ringrift-node resume {view.config}{api_option}"
-    return f"{view.config} was {format_pause(view)}. To remove the limit, run `{command}` while the node runs."
+def _is_single_local_node(call: CliContext) -> bool:
+    """In any other cluster, this machine's GPUs say nothing about the nodes, and a GPU node may join later."""
+    return not is_cluster_configured(call) and call.client.status().total_peers == 1
 
 
 def _connect_to_cluster(call: CliContext) -> None:
@@ -123,38 +94,25 @@ def _connect_to_cluster(call: CliContext) -> None:
     call.client.session.add_fallback_addresses(voter.address for voter in voters)
 
 
-def _resume_configs(client: Client, configs: Sequence[str], started_configs: set[str]) -> None:
-    """Resume the paused configs and add them to `started_configs`. Skip those at a limit, which resuming removes."""
-    for view in client.configs().configs:
-        if view.config not in configs or not view.paused:
-            continue
-        if _is_paused_at_limit(view):
-            print_text(_describe_reached_limit(view))
-            continue
-        # The config is added first, because Ctrl-C can arrive before the response.
-        started_configs.add(view.config)
-        if not client.config_resume(view.config, by="cli").changed:
-            started_configs.remove(view.config)
+def _resume_configs(
+    messages: SessionMessages, configs: Sequence[str], limits: Mapping[str, str], started_configs: set[str]
+) -> None:
+    """Resume the paused configs and add them to `started_configs`. Only a new limit replaces a reached limit."""
+    client = messages.call.client
+    for view in list_views(client, configs):
+        if not view.paused:
+            if limits:
+                client.config_set(view.config, limits, by="cli")
+        elif is_paused_at_limit(view) and not limits:
+            messages.print_reached_limit(view)
+        else:
+            # The config is added first, because Ctrl-C can arrive before the response.
+            started_configs.add(view.config)
+            if not client.config_resume(view.config, limits, by="cli").changed:
+                started_configs.remove(view.config)
 
 
-def _list_other_training_configs(client: Client, configs: Sequence[str]) -> list[str]:
-    views = client.configs().configs
-    return [
-        view.config for view in views if view.enabled and not (view.paused or view.parent or view.config in configs)
-    ]
-
-
-def _print_greeting(call: CliContext, node: LocalNode | None, configs: Sequence[str], *, is_watching: bool) -> None:
-    fields = {
-        "Dashboard": call.client.session.current_url,
-        "Data": node and str(node.plan.data_dir),
-        "Also training": node and _list_other_training_configs(call.client, configs),
-    }
-    effect = "stop watching" if is_watching else "stop the training"
-    call.emit(None, lambda _: ["", Fields(fields), f"Press Ctrl-C to {effect}.", ""])
-
-
-def _follow_training(view: TrainingView, node: LocalNode | None) -> None:
+def _follow_training(view: TrainingView, node: LocalNode | None, *, ends_at_limit: bool) -> None:
     """Refresh the view until KeyboardInterrupt. An outage does not end the command, because training survives it."""
     is_available = True
     with show_progress() as show_lines:
@@ -162,8 +120,11 @@ def _follow_training(view: TrainingView, node: LocalNode | None) -> None:
             if node is not None:
                 node.exit_if_stopped()
             try:
+                is_finished = ends_at_limit and view.has_finished_at_limit()
                 view.refresh(show_lines)
             except (Unreachable, Unavailable) as error:
+                if node is not None:
+                    node.exit_if_stopped()
                 show_lines("", "waiting for the cluster")
                 if is_available:
                     print_timed_line(f"The cluster is unavailable: {error}", Style.WARNING)
@@ -171,6 +132,8 @@ def _follow_training(view: TrainingView, node: LocalNode | None) -> None:
             else:
                 if not is_available:
                     print_timed_line("The cluster is available again")
+                if is_finished:
+                    return
                 is_available = True
             # Progress counters change without an event, so the view is redrawn at an interval.
             time.sleep(REFRESH_INTERVAL_S)
@@ -181,7 +144,7 @@ def _stop_training(client: Client, configs: Sequence[str], *, stops_jobs: bool) 
     for config in configs:
         try:
             with show_progress(f"pausing {config}"):
-                client.config_pause(config, PAUSE_REASON, by="cli")
+                client.config_pause(config, STOPPED_BY_TRAIN, by="cli")
             if stops_jobs:
                 _stop_pipeline_jobs(client, config)
         except ClientError as error:
@@ -197,5 +160,5 @@ def _stop_pipeline_jobs(client: Client, config: str) -> None:
         # The job may have ended in the meantime.
         with suppress(Refused, Conflict, NotFound):
             if is_pipeline_item(client.work(job.work).work):
-                request = StopJob(job.job, job.fence, PAUSE_REASON)
+                request = StopJob(job.job, job.fence, STOPPED_BY_TRAIN)
                 client.run(client.session.send_command("/work/stop", request))

@@ -19,6 +19,7 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.monitoring.alerts.failing_selfplay import FAILING_SELFPLAY
 from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
+from ringrift_cluster.protocol.configs import ConfigView
 from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD, EventQuery
 from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, OverviewQuery, StageOverview, StageState
 from statemachine.query_results import Alarm
@@ -51,6 +52,11 @@ class TrainingView:
                 action = f"; {row.required_action}" if row.required_action else ""
                 print_timed_line(f"{format_summary(row)}; {row.activity}{action}")
 
+    def has_finished_at_limit(self) -> bool:
+        """Return whether every config has paused itself, and its running jobs have ended."""
+        views = (view for view in self._client.configs().configs if view.config in self._configs)
+        return all(is_paused_at_limit(view) and not view.running_jobs for view in views)
+
     def _print_events(self) -> None:
         # All kinds are read, because the position in a filtered list would fall behind the retained events.
         query = EventQuery(since=self._last_seq)
@@ -76,6 +82,10 @@ class TrainingView:
         # This alert counts the affected configs, and stores only the first of them.
         covers_several_configs = alert.kind == FAILING_SELFPLAY.name and alert.count > 1
         return alert.config not in ("", *self._configs) and not covers_several_configs
+
+
+def is_paused_at_limit(view: ConfigView) -> bool:
+    return view.paused and bool(view.limits) and not view.paused_by
 
 
 def fetch_rows(client: Client, configs: Sequence[str]) -> list[ConfigOverview]:

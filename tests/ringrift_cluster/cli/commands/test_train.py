@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import re
 import shlex
 import signal
+import socket
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import psutil
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.train import cluster, session, targets
+from ringrift_cluster.cli.commands.configs import validate_config_name
+from ringrift_cluster.cli.commands.train import cluster, devices, port_owner, session, targets
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
-from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress
+from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress, is_paused_at_limit
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
@@ -35,6 +42,7 @@ from tests.ringrift_cluster.cli.test_readable_names import add_config, queue_tra
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.node_processes import free_ports
+from tests.support.state_machine import define_template, join_node
 
 
 @pytest.fixture
@@ -76,14 +84,24 @@ def test_credentials_name_a_cluster_too(data_dir: Path, monkeypatch: pytest.Monk
     assert clusters == [(context.DEFAULT_API, None)]
 
 
-@pytest.mark.parametrize("words", [["./missing"], ["no_such_game"], [""], ["."], [".", "--gpu"], ["othello", "--json"]])
+@pytest.mark.parametrize(
+    "words",
+    [
+        *(["./missing"], ["no_such_game"], [""], ["."], [".", "--gpu"], ["othello", "--json"], ["othello", "--gpu"]),
+        *(["othello", "--config", "a.b"], ["othello", "--project", "p"], ["othello", "--pause-after", "soon"]),
+        ["othello", "--pause-after-generations", "1.5"],
+    ],
+)
 def test_bad_input_starts_and_stores_nothing(data_dir: Path, words: list[str]) -> None:
-    assert runner.invoke(app, ["train", *words]).exit_code == EXIT_USAGE
+    assert runner.invoke(app, ["train", *words], env={"CUDA_VISIBLE_DEVICES": ""}).exit_code == EXIT_USAGE
     assert not data_dir.exists()
 
 
 def test_different_games_get_different_configs() -> None:
     games = ["go", "go(komi=7)", "go(komi=-7)", "go(komi=7.5)", "go(board_size=7)", "go(board_size=7,komi=5)"]
+    games += [f"go(board_size=9,komi=7.0,max_game_length={length})" for length in (200, 201)]
+    for game in games:
+        validate_config_name(derive_config_name(game))
     assert len(set(map(derive_config_name, games))) == len(games)
     assert derive_config_name("Othello()") == "othello"
 
@@ -132,7 +150,7 @@ def test_ctrl_c_just_after_the_creation_pauses_the_new_config(
 
 @pytest.mark.parametrize(
     ("winner_options", "options", "code"),
-    [(None, [], 0), ([], [], 0), (["--gpu"], [], 0), ([], ["--gpu"], EXIT_USAGE)],
+    [(None, [], 0), ([], [], 0), (["--gpu"], [], 0)],
 )
 def test_only_the_command_that_creates_a_config_pauses_it(
     url: str, cli: Any, monkeypatch: pytest.MonkeyPatch, winner_options: list[str] | None, options: list[str], code: int
@@ -217,10 +235,108 @@ def test_a_config_at_its_limit_keeps_the_limit(
     voter.commit_commands(*pause_configs_at_limits(voter.machine.state))
     monkeypatch.setattr(TrainingView, "refresh", interrupt)
     last_line = cli("train", "hex").splitlines()[-1]
-    assert "resume hex" in last_line
     with Client(url) as client:
         view = client.config("hex")
-    assert (view.paused, view.paused_by, len(view.limits)) == (True, "", 1)
+        assert (view.paused, view.paused_by, len(view.limits)) == (True, "", 1)
+        monkeypatch.setattr(TrainingView, "refresh", lambda *_: signal.raise_signal(signal.SIGHUP))
+        cli(*shlex.split(last_line.split("`")[-2])[1:])
+        view = client.config("hex")
+    assert (view.paused, view.limits) == (False, [])
+
+
+@pytest.mark.parametrize("was_paused", [False, True])
+def test_a_given_limit_ends_the_command(
+    voter: FakeVoter, url: str, cli: Any, monkeypatch: pytest.MonkeyPatch, was_paused: bool
+) -> None:
+    def reach_limit(*arguments: Any) -> None:
+        voter.pass_time(21)
+        voter.commit_commands(*pause_configs_at_limits(voter.machine.state))
+
+    voter.commit_commands(define_template("run"))
+    add_config(voter, "hex")
+    if was_paused:
+        cli("pause", "hex")
+    monkeypatch.setattr(session, "REFRESH_INTERVAL_S", 0.0)
+    monkeypatch.setattr(TrainingView, "refresh", reach_limit)
+    cli("train", "hex", "--pause-after", "20s")
+    with Client(url) as client:
+        assert is_paused_at_limit(client.config("hex"))
+
+
+@pytest.mark.parametrize("ending", [signal.SIGHUP, signal.SIGTERM, OSError(errno.EIO, "the terminal is gone")])
+def test_only_ctrl_c_pauses_a_cluster_that_the_command_has_not_started(
+    voter: FakeVoter, url: str, cli: Any, monkeypatch: pytest.MonkeyPatch, ending: signal.Signals | OSError
+) -> None:
+    def end_command(*arguments: Any) -> None:
+        if isinstance(ending, OSError):
+            raise ending
+        signal.raise_signal(ending)
+
+    training = queue_training(voter, "hex")
+    cli("pause", "hex")
+    monkeypatch.setattr(TrainingView, "refresh", end_command)
+    runner.invoke(app, ["train", "hex", "--api", url])
+    assert "hex" not in voter.machine.state.paused_configs
+    assert voter.machine.state.jobs[f"{training}.1"].desired == "run"
+
+
+def test_a_game_can_have_a_named_config(url: str, cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    for words in (["tic_tac_toe"], ["tic_tac_toe", "--config", "second"], ["tic_tac_toe", "--config", "second"]):
+        cli("train", *words)
+    cli("train", "connect_four", "--config", "second", code=EXIT_USAGE)
+    with Client(url) as client:
+        assert {view.config: view.paused for view in client.configs().configs} == {"second": True, "tic_tac_toe": True}
+
+
+def test_the_hint_about_an_unused_gpu_moves_the_run_to_it(
+    voter: FakeVoter, cli: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    monkeypatch.setattr(targets, "describe_gpus", lambda client: "")
+    cli("configs", "create", "game", "--openspiel", "tic_tac_toe", "batch_size=32")
+    before = voter.machine.state.stored_configs["game"]
+    cli("train", "game", "--gpu", code=EXIT_USAGE)
+    assert voter.machine.state.stored_configs["game"] == before
+
+    monkeypatch.setattr(targets, "describe_gpus", devices.describe_gpus)
+    voter.commit_commands(join_node("gpu-9", gpus=1))
+    (command,) = re.findall(r"`ringrift-node (train [^`]*--gpu)`", cli("train", "game"))
+    assert "--gpu" not in cli(*shlex.split(command))
+    after = voter.machine.state.stored_configs["game"]
+    assert [stage.needs.gpus for stage in after.stages.values()] == [0, 1, 1, 1]
+    assert (after.initial, after.training.stage.params) == (before.initial, before.training.stage.params)
+    assert (after.gate.harness, after.gate.stage.params) == (before.gate.harness, before.gate.stage.params)
+
+
+def test_a_node_of_another_user_is_used_only_on_request(
+    voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue_training(voter, "hex")
+    variables = {"RINGRIFT_PORT": url.rpartition(":")[2], "RINGRIFT_DATA_DIR": str(tmp_path / "data")}
+    monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    own_result = runner.invoke(app, ["train", "hex"], env=variables)
+    assert own_result.exit_code == 0, own_result.output
+    assert str(tmp_path / "data") in own_result.stderr
+
+    other_user_id = os.geteuid() + 1
+    monkeypatch.setattr(port_owner, "os", SimpleNamespace(geteuid=lambda: other_user_id))
+    assert runner.invoke(app, ["train", "hex"], env=variables).exit_code == EXIT_USAGE
+    assert runner.invoke(app, ["train", "hex", "--api", url], env=variables).exit_code == 0
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("has_socket_tables", [True, False])
+def test_the_owner_of_a_port_is_found_with_and_without_procfs(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_socket_tables: bool
+) -> None:
+    if not has_socket_tables:
+        monkeypatch.setattr(port_owner, "IPV4_TABLE", tmp_path / "missing")
+        monkeypatch.setattr(port_owner.psutil, "process_iter", lambda: [psutil.Process()])
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        assert port_owner.is_port_of_this_user(port)
+    assert not port_owner.is_port_of_this_user(port)
 
 
 @pytest.mark.parametrize(("is_paused_meanwhile", "suggested_command"), [(False, "pause hex"), (True, "train hex")])
@@ -253,11 +369,12 @@ def test_only_a_large_log_replaces_the_previous_log(
     assert [plan.log_path.read_text(), previous_log.read_text()] == kept_texts
 
 
-def test_nohup_keeps_a_command_running() -> None:
-    previous_handler = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT])
+def test_an_ignored_signal_stays_ignored(number: signal.Signals) -> None:
+    previous_handler = signal.signal(number, signal.SIG_IGN)
     try:
         with catch_termination_signals() as is_interrupted:
-            signal.raise_signal(signal.SIGHUP)
+            signal.raise_signal(number)
             assert not is_interrupted()
     finally:
-        signal.signal(signal.SIGHUP, previous_handler)
+        signal.signal(number, previous_handler)
