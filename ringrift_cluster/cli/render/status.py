@@ -51,7 +51,7 @@ def format_cluster_status(
     overview = reported or _build_partial_overview(value)
     yield Fields(
         {
-            "Cluster": join_styled(_rate_health(value), f": {_summarize_resources(value, overview)}"),
+            "Cluster": join_styled(_rate_health(value, overview), f": {_summarize_resources(value, overview)}"),
             "Work": _summarize_work(value),
             "Dashboard": url,
             **_describe_raft_state(value),
@@ -67,6 +67,7 @@ def format_cluster_status(
         yield "This node has not reported the ratings and the activity of the configs."
     elif not overview.configs:
         yield "No config exists yet. To train a first game, run `ringrift-node train othello`."
+    yield from _format_pause(value, overview)
     yield from _format_bottlenecks(overview.configs)
     yield from _format_required_actions(overview.configs)
     yield from _format_quarantined_nodes(overview)
@@ -104,7 +105,7 @@ def _build_partial_overview(value: Status) -> Overview:
     return Overview(configs=rows, clock_ms=value.clock_ms)
 
 
-def _rate_health(value: Status) -> str:
+def _rate_health(value: Status, overview: Overview) -> str:
     if value.halted:
         return style_text("halted", Style.BAD)
     if value.leader_id is None:
@@ -113,7 +114,32 @@ def _rate_health(value: Status) -> str:
         return style_text("stalled", Style.WARNING)
     if any(alert.kind in DEGRADING_KINDS for alert in value.alarms):
         return style_text("degraded", Style.WARNING)
-    return style_text("paused", Style.WARNING) if value.paused else style_text("healthy", Style.GOOD)
+    return style_text("paused", Style.WARNING) if _is_paused(value, overview) else style_text("healthy", Style.GOOD)
+
+
+def _is_paused(value: Status, overview: Overview) -> bool:
+    """Return whether the cluster, or every config that would otherwise train, is paused."""
+    states = {row.state for row in overview.configs if not row.parent}
+    return value.paused or states - {ConfigState.IDLE} == {ConfigState.PAUSED}
+
+
+def _format_pause(value: Status, overview: Overview) -> Iterator[str]:
+    if not _is_paused(value, overview):
+        return
+    price = _format_hourly_price(overview)
+    cost = f", and the machines still cost {price}" if price else ""
+    config = "" if value.paused else next(row.config for row in overview.configs if row.state is ConfigState.PAUSED)
+    command = f"ringrift-node resume {config}".strip()
+    yield ""
+    yield style_text(f"All training is paused{cost}.", Style.WARNING)
+    yield f"  To continue, run `{command}`."
+
+
+def _format_hourly_price(overview: Overview) -> str:
+    if not overview.cents_per_hour:
+        return ""
+    qualifier = "at least " if overview.unpriced_machines else ""
+    return f"{qualifier}{format_money(overview.cents_per_hour * HOUR_MS)} {overview.currency}/h"
 
 
 def _summarize_resources(value: Status, overview: Overview) -> str:
@@ -123,10 +149,7 @@ def _summarize_resources(value: Status, overview: Overview) -> str:
     ]
     if overview.gpus:
         parts.append(f"{overview.busy_gpus} of {format_count(overview.gpus, 'GPU')} busy")
-    if overview.cents_per_hour:
-        qualifier = "at least " if overview.unpriced_machines else ""
-        parts.append(f"{qualifier}{format_money(overview.cents_per_hour * HOUR_MS)} {overview.currency}/h")
-    return ", ".join(parts)
+    return ", ".join(filter(None, [*parts, _format_hourly_price(overview)]))
 
 
 def _summarize_work(value: Status) -> str:

@@ -16,7 +16,7 @@ from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.protocol.event_kinds import KINDS
-from ringrift_cluster.protocol.overview import Overview
+from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview
 from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob
@@ -84,6 +84,21 @@ def test_a_cluster_without_the_file_of_its_champion_is_degraded() -> None:
     )
     headline, *_ = format_cluster_status(status, Overview(configs=[]), "http://a:1")
     assert "degraded" in next(iter(headline.render_lines()))
+
+
+@pytest.mark.parametrize(
+    ("states", "is_paused"),
+    [(["paused"], True), (["paused", "idle"], True), (["paused", "running"], False), (["idle"], False), ([], False)],
+)
+def test_a_fleet_whose_configs_are_all_paused_shows_its_cost(states: list[str], is_paused: bool) -> None:
+    status = replace(build_example_response(Status, ()), alarms=(), paused=False, halted=None, leader_id="a")
+    rows = [
+        ConfigOverview(config=f"c{number}", state=ConfigState(state), activity="")
+        for number, state in enumerate(states)
+    ]
+    fields, *parts = format_cluster_status(status, Overview(configs=rows, cents_per_hour=250), "")
+    assert fields.values["Cluster"].startswith("paused") == is_paused
+    assert any("2.50" in part for part in parts if isinstance(part, str)) == is_paused
 
 
 def test_status_shows_the_raft_state_of_a_node_that_is_not_current() -> None:
