@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -19,10 +20,28 @@ from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
+    LocalRun,
+    back_up_local_run,
+    choose_local_run,
+    find_local_run,
+)
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, find_duplicate_name, resolve_machine
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
-from ringrift_cluster.extensions.ssh_fleet.workflows.create import CreatedCluster, deploy_new_cluster, plan_new_cluster
+from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import (
+    CarriedRun,
+    carry_over_run,
+    forget_unstarted_run,
+    read_carried_run,
+)
+from ringrift_cluster.extensions.ssh_fleet.workflows.create import (
+    CreatedCluster,
+    NewClusterPlan,
+    deploy_new_cluster,
+    describe_created_cluster,
+    plan_new_cluster,
+)
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
@@ -36,6 +55,7 @@ def run_create_command(
     voter_addresses: str,
     settings: list[str],
     extra: str,
+    carry_over: bool | None,
     as_json: bool,
 ) -> None:
     """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed."""
@@ -46,13 +66,61 @@ def run_create_command(
     except (ValueError, SettingsError, OSError) as error:
         raise InvalidFleetInputError.from_error(error) from error
     plan = plan_new_cluster(runner, cluster_files, targets, voter_addresses, overrides, extra)
+    carried_run = read_carried_run(cluster_files)
+    local_run = _choose_run(cluster_files, carried_run, carry_over, as_json=as_json)
+    if run := carried_run or local_run:
+        extras = dict.fromkeys(name.strip() for name in [*extra.split(","), run.extra])
+        plan = dataclasses.replace(plan, extras=",".join(filter(None, extras)))
     try:
-        cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
+        if local_run or (carried_run and not carried_run.is_finished):
+            cluster = _create_from_local_run(runner, plan)
+        else:
+            cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
     except KeyboardInterrupt:
         raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
     emit(replace(cluster, next=add_given_options(cluster.next)), as_json, format_created_cluster)
     if cluster.missing:
         raise Exit(EXIT_REFUSED)
+
+
+def _choose_run(
+    cluster_files: SavedClusterDirectory, carried_run: CarriedRun | None, carry_over: bool | None, *, as_json: bool
+) -> LocalRun | None:
+    """Return the local run if this command begins to carry it over. Raises InvalidFleetInputError."""
+    if carried_run is not None:
+        if carry_over is False:
+            raise InvalidFleetInputError(
+                f"the cluster in {cluster_files.folder} is created from the local run in {carried_run.data_dir}; omit "
+                "--no-carry-over to finish it, or set RINGRIFT_HOME to a new directory to create another cluster."
+            )
+        return None
+    if cluster_files.voter_list_path.exists() or cluster_files.read_api_addresses():
+        if carry_over:
+            raise InvalidFleetInputError(
+                f"--carry-over needs a new cluster, but {cluster_files.folder} already belongs to one; set "
+                "RINGRIFT_HOME to a new directory and name other machines, or uninstall that cluster and delete the "
+                "directory."
+            )
+        return None
+    forget_unstarted_run(cluster_files)
+    return choose_local_run(carry_over, as_json=as_json)
+
+
+def _create_from_local_run(runner: MachineRunner, plan: NewClusterPlan) -> CreatedCluster:
+    cluster_files = plan.cluster_files
+
+    def access_as_root() -> CliContext:
+        return CliContext(cluster_files.read_api_addresses(), token_file=cluster_files.root_token_path)
+
+    missing_names = carry_over_run(runner, plan, lambda: back_up_local_run(find_local_run()), access_as_root)
+    run = read_carried_run(cluster_files)
+    with _connect_to_cluster(cluster_files) as client:
+        views = client.configs().configs
+        return replace(
+            describe_created_cluster(client, plan, missing_names),
+            carried_over=run.data_dir if run else "",
+            training=[view.config for view in views if view.enabled and not (view.paused or view.parent)],
+        )
 
 
 def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
@@ -96,6 +164,11 @@ def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
     yield f"Trust:     import {browser_ca} into your browser as a certificate authority"
     yield "           (it is valid only for these voters)"
     yield f"Next:      {cluster.next}"
+    if cluster.carried_over:
+        advice = "nothing, because every config is paused; run `ringrift-node resume CONFIG`"
+        yield f"Training:  {', '.join(cluster.training) or advice}"
+        yield ""
+        yield f"Commands now use this cluster, and no longer {_abbreviate_home_directory(cluster.carried_over)}."
     if warning := build_other_cluster_env_warning():
         yield f"! {warning}"
     if cluster.missing:

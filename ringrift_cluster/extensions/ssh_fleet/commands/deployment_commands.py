@@ -38,18 +38,36 @@ def create_cluster(
     ] = "",
     set_: Annotated[list[str] | None, Option("--set", help="Node setting for every voter, as NAME=VALUE.")] = None,
     extra: Extra = "",
+    carry_over: Annotated[
+        bool | None,
+        Option(
+            "--carry-over/--no-carry-over",
+            help="Continue the local run of `train` on the new cluster. Default: ask on a terminal, and otherwise do"
+            " not.",
+        ),
+    ] = None,
     as_json: Json = False,
 ) -> None:
     """Create a new cluster over SSH.
 
     Installs the voters with their certificates, tokens and services. The command is safe to repeat: it performs only
     the missing steps and never replaces an existing cluster.
+
+    A local run that is carried over keeps its configs, models, games, ratings and training states. Its node is stopped,
+    and its data directory is not changed.
     """
     from ringrift_cluster.extensions.ssh_fleet.commands.create import run_create_command
 
     runner = ssh.build_runner(as_json=as_json)
     run_create_command(
-        runner, hosts, hosts_path=hosts_path, voter_addresses=cluster, settings=set_ or [], extra=extra, as_json=as_json
+        runner,
+        hosts,
+        hosts_path=hosts_path,
+        voter_addresses=cluster,
+        settings=set_ or [],
+        extra=extra,
+        carry_over=carry_over,
+        as_json=as_json,
     )
 
 

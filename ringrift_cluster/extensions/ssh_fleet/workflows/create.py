@@ -14,6 +14,7 @@ from itertools import count
 from typing import Any
 
 import msgspec
+from msgspec import structs
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
@@ -60,6 +61,9 @@ class CreatedCluster(msgspec.Struct, frozen=True):
     #: Voters that are not installed yet (`missing`), and installed voters that are unreachable (`down`).
     missing: list[str]
     down: list[str]
+    #: The data directory of the local run that was carried over, and the configs that are training now.
+    carried_over: str = ""
+    training: list[str] = []
 
 
 @dataclass(frozen=True)
@@ -87,22 +91,24 @@ def plan_new_cluster(
     try:
         hosts = {target.name: resolve_host_name(build_ssh_target(target.machine, runner.access)) for target in targets}
         voter_entries = build_initial_voter_list(hosts, split_voter_entries(voter_addresses), settings)
-        _reject_directory_of_other_cluster(cluster_files, voter_entries)
     except (ValueError, SettingsError, OSError) as error:
         raise InvalidFleetInputError.from_error(error) from error
     return NewClusterPlan(cluster_files, targets, voter_entries, settings, extras)
 
 
 def _reject_directory_of_other_cluster(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
-    """Raise ValueError if the operator's directory already belongs to a cluster with different voters."""
+    """Raise InvalidFleetInputError if the operator's directory already belongs to a cluster with different voters."""
     if not cluster_files.voter_list_path.exists():
         return
-    saved_entries = tuple(cluster_files.voter_list_path.read_text(encoding="utf-8").split())
+    try:
+        saved_entries = tuple(cluster_files.voter_list_path.read_text(encoding="utf-8").split())
+    except (ValueError, OSError) as error:
+        raise InvalidFleetInputError.from_error(error) from error
     if saved_entries != voter_entries:
-        raise ValueError(
+        raise InvalidFleetInputError(
             f"{cluster_files.folder} already belongs to a cluster with the voters {' '.join(saved_entries)};"
             " specify the same machines to finish creating it, add machines with `ringrift-node fleet install`, or"
-            " set RINGRIFT_HOME to a new directory to create a second cluster"
+            " set RINGRIFT_HOME to a new directory to create a second cluster."
         )
 
 
@@ -111,6 +117,7 @@ def deploy_new_cluster(
 ) -> CreatedCluster:
     """Create a cluster, or finish creating one. `connect` opens a client once the voters run. Raises FleetError."""
     cluster_files = plan.cluster_files
+    _reject_directory_of_other_cluster(cluster_files, plan.voter_entries)
     names = [target.name for target in plan.targets]
     inventory: dict[str, MachineView] = {}
     if cluster_files.read_api_addresses():
@@ -130,18 +137,25 @@ def deploy_new_cluster(
         record_in_inventory(runner, client, pending, installed)
         if not cluster_files.operator_token_path.exists():
             create_operator_token(client, cluster_files)
-        save_inventory(cluster_files, client.fleet())
-        unreachable = {row.node_id for row in client.voters().voters if row.state == "silent"}
+        missing_names = [target.name for target in pending if target.name not in installed]
+        cluster = describe_created_cluster(client, plan, missing_names)
+    # A voter that has just been installed may not have answered the leader yet.
+    return structs.replace(cluster, down=[name for name in cluster.down if name in existing_names])
 
-    users = [result.user for result in installed.values()]
-    users += [inventory[name].machine.user for name in existing_names]
+
+def describe_created_cluster(client: Client, plan: NewClusterPlan, missing_names: list[str]) -> CreatedCluster:
+    """Save the inventory, and return the information that the operator needs next."""
+    cluster_files, fleet = plan.cluster_files, client.fleet()
+    save_inventory(cluster_files, fleet)
+    users = {view.name: view.machine.user for view in fleet.machines}
+    user = next((users[target.name] for target in plan.targets if target.name in users), "")
     return CreatedCluster(
         page=cluster_files.read_api_addresses().partition(",")[0],
         browser_ca=str(cluster_files.browser_ca_cert_path),
         token_file=str(cluster_files.operator_token_path),
-        next=_suggest_install_command(users[0], inventory),
-        missing=[target.name for target in pending if target.name not in installed],
-        down=[name for name in existing_names if name in unreachable],
+        next=_suggest_install_command(user, users, plan.extras),
+        missing=missing_names,
+        down=[row.node_id for row in client.voters().voters if row.state == "silent"],
     )
 
 
@@ -166,11 +180,12 @@ def _require_majority_of_voters_ready(plan: NewClusterPlan, ready_count: int) ->
     )
 
 
-def _suggest_install_command(user: str, used_names: Collection[str]) -> str:
+def _suggest_install_command(user: str, used_names: Collection[str], extras: str) -> str:
     """Return the command that adds a follower."""
     name = next(f"gpu-{number}" for number in count(1) if f"gpu-{number}" not in used_names)
     login = f"{user}@ADDRESS".removeprefix("@")
-    return shlex.join(["ringrift-node", "fleet", "install", f"{name}={login}"])
+    extra_option = ["--extra", extras] if extras else []
+    return shlex.join(["ringrift-node", "fleet", "install", f"{name}={login}", *extra_option])
 
 
 def _install_voters(
@@ -183,11 +198,11 @@ def _install_voters(
     cluster_files = plan.cluster_files
     is_resuming = cluster_files.voter_list_path.exists()
     if not is_resuming:
-        _create_cluster_credentials(cluster_files, plan.voter_entries)
+        create_cluster_credentials(cluster_files, plan.voter_entries)
     wheel = get_wheel_or_raise("")
     specs = {}
     for target in targets:
-        files = _read_voter_credentials(cluster_files, target.name)
+        files = read_voter_credentials(cluster_files, target.name)
         specs[target.name] = InstallSpec(
             wheel, plan.voter_entries, plan.extras, plan.settings, files, creates_cluster=True
         )
@@ -206,7 +221,7 @@ def _install_voters(
     return install_nodes(runner, [target for target in targets if target.name in prepared], specs)
 
 
-def _create_cluster_credentials(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
+def create_cluster_credentials(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
     """Create the CA, a certificate for each voter, and the root token."""
     cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not cluster_files.ca_cert_path.exists():
@@ -221,7 +236,7 @@ def _create_cluster_credentials(cluster_files: SavedClusterDirectory, voter_entr
     write_files((cluster_files.browser_ca_cert_path, browser_certificate, 0o644))
 
 
-def _read_voter_credentials(cluster_files: SavedClusterDirectory, node: str) -> dict[str, bytes]:
+def read_voter_credentials(cluster_files: SavedClusterDirectory, node: str) -> dict[str, bytes]:
     """Read the token and TLS files that a voter needs, keyed by setting name."""
     cert, key = get_certificate_and_key_paths(cluster_files.certs_dir, node)
     paths = {
