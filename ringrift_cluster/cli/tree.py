@@ -16,7 +16,7 @@ COMMANDS = {
     "Get started": {
         "train": ("Train a board game or your own project, and show its progress.", "train.command", "app"),
         "demo": ("Run a complete demo cluster on this machine.", *FROM_EXTENSION),
-        "serve": ("Run a node on this machine.", "serve", "start_node"),
+        "serve": ("Run a node on this machine.", "serve", "app"),
         "init": ("Create a small example project that learns a game.", "init", "create_starter_project"),
         "projects": ("Add your code to the cluster, update it and try it.", "projects.group", "app"),
         "status": ("Show training progress, cluster health and alerts.", "status", "show_cluster_status"),

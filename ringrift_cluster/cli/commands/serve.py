@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
+import click
 from click.exceptions import Exit
 from pydantic import SecretStr
 
-from ringrift_cluster.cli.core.command import get_extensions
+from ringrift_cluster.cli.core.command import Command, get_extensions
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
@@ -29,12 +30,50 @@ FLAGS: dict[str, tuple[str, ...]] = {
 CONVERTED_TYPES = (bool, int, float, Path, Role, RaftTimingPreset)
 #: Numeric settings that `Settings` parses itself, because they accept a unit, as in `10m`.
 WITH_UNITS = ("handover_s", "exit_when_idle", "disk_floor_gib")
+#: The headings of the help and their options, with the most used first. The help lists any other option at the end.
+OPTION_GROUPS = {
+    "Basic options": ("config", "data_dir", "cpu_slots", "gpus", "labels", "log_level"),
+    "Cluster membership": ("cluster", "node_id", "role", "join_file", "join_token_file"),
+    "Network": ("bind", "port", "raft_port", "advertise", "advertise_port", "server_names", "network"),
+    "TLS and authentication": (
+        *("auth_token_file", "tls_cert", "tls_key", "tls_ca", "tls_transition", "cluster_secret_file", "insecure"),
+    ),
+    "Jobs": (
+        *("reserve_cpus", "max_processes", "starts_per_s", "available", "program_env_file", "progress_every_s"),
+        *("gang_network", "gang_interface"),
+    ),
+    "Storage": (
+        *("disk_floor_percent", "disk_floor_gib", "store_bytes", "transfer_bytes_per_s", "object_store"),
+        *("object_store_endpoint", "object_store_region", "object_store_credentials_file"),
+    ),
+    "Shutdown": ("stop_jobs", "stop_grace_s", "exit_with_parent"),
+    "Ephemeral nodes and spot instances": (
+        *("ephemeral", "handover_s", "ends_at", "exit_when_idle"),
+        *("notice_file", "notice_command", "notice_url", "notice_every_s", "notice_left_s"),
+    ),
+    "Autoscaling": ("min_nodes", "max_nodes", "autoscale_dry_run"),
+    "SSH hosts": ("ssh_key_file", "ssh_known_hosts_file", "ssh_jobs", "ssh_transfers"),
+    "Replication": ("fresh_within_s", "snapshot_every_entries"),
+}
+
+
+class ServeCommand(Command):
+    """A command whose help lists the options under the headings of `OPTION_GROUPS`."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        records = {param.name: record for param in self.get_params(ctx) if (record := param.get_help_record(ctx))}
+        for heading, names in OPTION_GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl([records.pop(name) for name in names])
+        with formatter.section("Other options"):
+            formatter.write_dl(records.values())
 
 
 def start_node(config: Path | None, **settings: Any) -> None:
     """Run a node until it is stopped.
 
-    Without --cluster, this is a local node: a cluster of one machine, which stops its jobs when it is stopped.
+    Without --cluster, this is a local node: a cluster of one machine, which stops its jobs when it is stopped. To
+    grow from a local node to several machines, use `fleet create`.
 
     A terminal shows promotions, failures and warnings. A file or a pipe receives all log records, in logfmt.
 
@@ -85,3 +124,4 @@ def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
 
 # The options of a command are read from its signature.
 start_node.__signature__ = inspect.Signature([*_build_options_from_node_settings()])  # type: ignore[attr-defined]
+app = ServeCommand("serve", start_node)
