@@ -31,47 +31,56 @@ from statemachine.errors import Code
 log = logging.getLogger("ringrift.api")
 
 TITLE = "ringrift-cluster"
-DESCRIPTION = (
-    "A Raft-replicated control plane for self-play training. Any node can serve requests. Reads choose their "
-    "consistency with `consistency`, `index` and `wait`, and every response has a `Ringrift-Index` header. Errors are "
-    "problem documents (RFC 9457) with a stable `code`; GET /problems lists the codes."
-)
+DESCRIPTION = """\
+A Raft-replicated control plane for self-play training. This example works on a new cluster. It submits a command, \
+polls the command until it has finished, and reads the log of its job:
+
+```sh
+API=http://127.0.0.1:8770
+curl -H 'Content-Type: application/json' $API/commands -d '{"work_id": "hello-1", "argv": ["echo", "hello"]}'
+until curl -fsS $API/commands/hello-1 | grep '"finished":true'; do sleep 1; done
+curl $API/jobs/hello-1.1/log
+```
+
+Any node can serve requests. Reads choose their consistency with `consistency`, `index` and `wait`, and every \
+response has a `Ringrift-Index` header. Errors are problem documents (RFC 9457) with a stable `code`; GET /problems \
+lists the codes."""
+#: The groups of operations, with the most used groups first.
 TAGS = {
-    "feed": "The replication stream of committed Raft log entries, for non-voting nodes.",
-    "work": "The work queue: items, their order, and why they are waiting.",
+    "work": "Commands and the work queue: items, their order, and why they are waiting.",
+    "jobs": "Executions of work items. Each job has one node, one fencing token and one outcome.",
+    "status": "The status of this node and of the cluster.",
+    "configs": "Configs: their parameters, pauses and limits.",
+    "models": "Trained models: candidates, champions and former champions.",
+    "elo": "Elo ratings of models and baselines, computed from integer match results.",
+    "games": "Recorded games, and interactive games against models.",
+    "events": "The history of cluster events.",
     "nodes": "The nodes of the cluster, with their last heartbeats and their resources.",
     "gpus": "GPU memory, health and jobs, and draining of individual GPUs.",
-    "status": "The status of this node and of the cluster.",
-    "probes": "Liveness and readiness probes.",
-    "metrics": "Prometheus metrics.",
-    "jobs": "Executions of work items. Each job has one node, one fencing token and one outcome.",
-    "search": "Tables of jobs, work items, nodes and models, with filters, text search, sorting and paging.",
-    "schedule": "Scheduling shares, priorities and measured speeds, which decide what runs next and where.",
-    "elo": "Elo ratings of models and baselines, computed from integer match results.",
-    "models": "Trained models: candidates, champions and former champions.",
-    "games": "Recorded games, and interactive games against models.",
-    "tests": "Gating tests, regression tests and A/B tests in one form.",
-    "gauntlets": "Gating tests: sequential tests (SPRT) that decide whether a model is promoted.",
-    "configs": "Configs: their parameters, pauses and limits.",
-    "branches": "Experiment branches, which fork a config with other training settings, and their results.",
-    "searches": "Parameter searches with CMA-ES.",
-    "tournaments": "Tournaments of models and baselines, played in rounds or in a bracket.",
-    "abtests": "A/B tests, which measure the Elo difference between two models or two search settings.",
-    "ssh-tournaments": "Tournaments that run on SSH hosts, which have no node installed.",
-    "raft": "Raft status: the leader, the commit index and this node's applied index.",
-    "voters": "Raft membership. A change is a Raft log entry and takes effect as soon as it is appended.",
-    "deletion": "Deletion of configs, projects and templates, with a dry run and a confirmation.",
-    "events": "The history of cluster events.",
-    "settings": "Versioned cluster settings, replicated through the Raft log.",
     "projects": "Code that is distributed to the nodes: its versions, and the version that new jobs use.",
     "artifacts": "Content-addressed files.",
+    "tests": "Gating tests, regression tests and A/B tests in one form.",
+    "gauntlets": "Gating tests: sequential tests (SPRT) that decide whether a model is promoted.",
+    "abtests": "A/B tests, which measure the Elo difference between two models or two search settings.",
+    "tournaments": "Tournaments of models and baselines, played in rounds or in a bracket.",
+    "branches": "Experiment branches, which fork a config with other training settings, and their results.",
+    "searches": "Parameter searches with CMA-ES, and text search in the tables of jobs, work items, nodes and models.",
+    "settings": "Versioned cluster settings, replicated through the Raft log.",
+    "schedule": "Scheduling shares, priorities and measured speeds, which decide what runs next and where.",
+    "probes": "Liveness and readiness probes.",
+    "metrics": "Prometheus metrics.",
+    "tokens": "API tokens and their scopes. A token's secret is shown only once; the cluster stores only its hash.",
+    "fleet": "The machine inventory, and the status of the node on each machine.",
+    "admin": "Administrative operations.",
+    "deletion": "Deletion of configs, projects and templates, with a dry run and a confirmation.",
+    "voters": "Raft membership. A change is a Raft log entry and takes effect as soon as it is appended.",
+    "raft": "Raft status: the leader, the commit index and this node's applied index.",
     "sync": "Artifact replication: where artifacts are stored and which replicas are missing.",
     "state": "Raw access to the replicated cluster state.",
-    "relay": "Reverse tunnels to nodes that do not accept inbound connections, and requests forwarded through them.",
     "workload": "Job templates and the commands that they run.",
-    "admin": "Administrative operations.",
-    "fleet": "The machine inventory, and the status of the node on each machine.",
-    "tokens": "API tokens and their scopes. A token's secret is shown only once; the cluster stores only its hash.",
+    "ssh-tournaments": "Tournaments that run on SSH hosts, which have no node installed.",
+    "relay": "Reverse tunnels to nodes that do not accept inbound connections, and requests forwarded through them.",
+    "feed": "The replication stream of committed Raft log entries, for non-voting nodes.",
 }
 
 document_router = APIRouter(include_in_schema=False, route_class=ApiRoute)

@@ -197,14 +197,9 @@ _BODIES = (
     trials.Try(Raw(b'{"argv": ["true"]}'), stop_after_seconds=10.0),
     voters.VoterChange(node_id="d"),
     voters.LearnFor("demo"),
-    NewCommand(("python", "report.py", "--last", "10"), work_id="report-1", project="othello"),
-    work.NewWork(
-        work_type="selfplay",
-        work_id="sp-1",
-        config=CONFIG,
-        template="selfplay",
-        params={"games": 50},
-    ),
+    # Both submissions work on a new cluster, which has no project, config or template. `Claim` takes the work item.
+    NewCommand(("echo", "hello"), work_id="hello-1"),
+    work.NewWork(work_type="selfplay", work_id="sp-1", params={"games": 50}),
     work.Claim(node_id="worker-1", claim_id="c-1", work_types=("selfplay",), max_items=2),
     orphans.OrphanRegistration([RegisterOrphan(DIGEST, 9_000, "model", ("gpu-1",), CONFIG)]),
     orphans.OrphanPurge("gpu-1", [DIGEST]),

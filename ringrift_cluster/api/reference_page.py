@@ -46,7 +46,7 @@ def render_reference_page(document: Json) -> str:
         for path, methods in document["paths"].items()
         for method, operation in methods.items()
     ]
-    tags = sorted(document["tags"], key=lambda tag: tag["name"])
+    tags = document["tags"]
     title = f"{escape(document['info']['title'])} REST API"
     links = "".join(f'<li><a href="#{name}">{name}</a></li>' for name in (*(tag["name"] for tag in tags), "schemas"))
     parts = [
@@ -164,7 +164,13 @@ def _render_definition_list(rows: Iterable[tuple[str, str]]) -> str:
 
 
 def _render_paragraphs(text: str) -> str:
-    return "".join(f"<p>{_render_inline_code(paragraph)}</p>" for paragraph in text.split("\n\n") if paragraph)
+    return "".join(_render_paragraph(paragraph) for paragraph in text.split("\n\n") if paragraph)
+
+
+def _render_paragraph(paragraph: str) -> str:
+    if code_block := re.fullmatch(r"```\w*\n(.*)\n```", paragraph, re.DOTALL):
+        return f"<pre>{escape(code_block[1])}</pre>"
+    return f"<p>{_render_inline_code(paragraph)}</p>"
 
 
 def _render_inline_code(text: str) -> str:

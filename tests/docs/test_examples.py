@@ -1,7 +1,8 @@
-"""The examples of the README, the engine guide, the Python client guide and external workers run as documented."""
+"""The examples of the README, the engine guide, the Python client, external workers and /docs run as documented."""
 
 from __future__ import annotations
 
+import html
 import os
 import re
 import shutil
@@ -9,6 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 
 from ringrift_cluster.client import Client, NewWork
@@ -77,6 +79,30 @@ def test_the_rest_submission_of_the_readme_completes(tmp_path: Path) -> None:
         script = script.replace("http://127.0.0.1:8770", node.url)
         subprocess.run(["bash", "-ec", script], env=environment, timeout=60, check=True)
         wait_until(lambda: node.get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.cluster
+def test_the_first_example_and_the_submissions_of_the_api_page_work_on_a_new_cluster(tmp_path: Path) -> None:
+    if not shutil.which("curl"):
+        pytest.skip("curl is not installed")
+    cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)
+    try:
+        cluster.start()
+        node = cluster.leader()
+        page = httpx.get(f"{node.url}/docs", timeout=60).text
+        scripts = [html.unescape(block) for block in re.findall("<pre>(.*?)</pre>", page, re.DOTALL)]
+
+        def run_script(script: str) -> str:
+            command = ["bash", "-ec", script.replace("http://127.0.0.1:8770", node.url).replace("curl ", "curl -f ")]
+            return subprocess.check_output(command, env={**os.environ, "API": node.url}, text=True, timeout=60)
+
+        assert run_script(scripts[0]).splitlines()[-1] == "hello"
+        for path in ("/commands", "/work/add", "/work/claim"):
+            (script,) = (script for script in scripts if script.startswith(f"curl -X POST $API{path} "))
+            run_script(script)
+        assert node.get("/work/sp-1")["work"]["status"] != "pending"
     finally:
         cluster.stop()
 

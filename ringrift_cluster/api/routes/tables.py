@@ -55,7 +55,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["search"], route_class=ApiRoute)
+router = APIRouter(tags=["searches"], route_class=ApiRoute)
 
 R = TypeVar("R")
 

@@ -21,3 +21,11 @@ async def test_the_page_needs_no_token_describes_every_operation_and_loads_nothi
     links = set(re.findall(r' (?:href|src)="([^"]+)"', response.text))
     assert links - {f"#{anchor}" for anchor in anchors} == {"openapi.json", "./"}
     assert '"items":false' not in (await client.get("/openapi.json")).text, "client generators reject it"
+
+
+async def test_the_groups_have_the_order_of_the_document_and_none_is_empty(client: httpx.AsyncClient) -> None:
+    document = (await client.get("/openapi.json")).json()
+    groups = [tag["name"] for tag in document["tags"]]
+    assert groups[:2] == ["work", "jobs"]
+    assert re.findall(r'<h2 id="([^"]+)"', (await client.get("/docs")).text) == [*groups, "schemas"]
+    assert {entry["tags"][0] for methods in document["paths"].values() for entry in methods.values()} == set(groups)
