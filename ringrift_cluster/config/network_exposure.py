@@ -7,6 +7,12 @@ from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.security.tls import TlsFiles
 
+#: The advice for every attempt to connect other machines to a local node. It has no final period.
+GROWTH_HINT = (
+    "To grow a local run to several machines, run `ringrift-node fleet create NAME=USER@HOST --carry-over`, which sets"
+    " up TLS and tokens"
+)
+
 
 def resolve_tls_files(settings: Settings, role: Role) -> TlsFiles | None:
     """Return the TLS file paths, or None if TLS is not configured. Raises SettingsError if the set is incomplete."""
@@ -38,7 +44,7 @@ def reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requir
             missing.append(f"it accepts requests without a token ({token_flags})")
         raise SettingsError(
             f"--bind {settings.bind} exposes this node to the network, but {' and '.join(missing)}; set the missing"
-            " options, bind to 127.0.0.1, or pass --insecure if you trust everyone on that network."
+            f" options, bind to 127.0.0.1, or pass --insecure if you trust everyone on that network. {GROWTH_HINT}."
         )
     if role is Role.VOTER and settings.cluster_secret is None and not encrypted:
         raise SettingsError(

@@ -18,6 +18,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.join_line import format_join_shell_command, format_join_start_command
 from ringrift_cluster.protocol.tokens import NewToken
@@ -74,8 +75,8 @@ def print_join_command(
     urls = {voter.node_id: urlsplit(voter.address) for voter in call.client.voters().voters if voter.address}
     if call.ca_certificate_path is None or not urls or not call.client.token_own().name:
         raise fail(
-            "join-command requires a cluster with TLS and tokens, because machines download code from it; see"
-            " `ringrift-node cluster certs --help`, and set RINGRIFT_TLS_CA.",
+            "join-command requires a cluster with TLS and tokens, because machines download code from it."
+            f" {GROWTH_HINT}. If the cluster already has both, set RINGRIFT_TLS_CA and your token.",
             EXIT_USAGE,
         )
     ca = extract_certificates(call.ca_certificate_path.read_text(encoding="ascii", errors="replace"))

@@ -14,6 +14,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
 from ringrift_cluster.config.members import SettingsError, parse_member
+from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings, read_setting_files
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, reject_duplicate_names, resolve_machine
@@ -121,6 +122,4 @@ def _reject_loopback_voters(voters: tuple[str, ...], targets: list[NamedMachine]
     local = [member.id for member in map(parse_member, voters) if is_loopback(member.host)]
     remote = [target.name for target in targets if not is_loopback(target.machine.address)]
     if local and remote:
-        raise ValueError(
-            f"voter {local[0]} listens on loopback, so {remote[0]} cannot reach it; start the voters with --bind"
-        )
+        raise ValueError(f"voter {local[0]} listens on loopback, so {remote[0]} cannot reach it. {GROWTH_HINT}")
