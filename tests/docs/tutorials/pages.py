@@ -1,7 +1,8 @@
 """Reads the commands of a page, and compares the output that the page shows with real output.
 
 An `sh` block contains only commands. In a `console` block, a command starts with `$ ` and is followed by its output.
-A command must succeed, unless the page shows its exit code with `echo $?`.
+A command must succeed, unless the page shows its exit code with `echo $?`. A line `^C` stops the command that runs
+in the foreground, and is followed by that command's last output.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from dataclasses import dataclass, field
 SHELL_BLOCK = re.compile(r"^ *```(sh|console)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 #: The prompt of `games play`. The rest of such a line is typed by the reader.
 INPUT_PROMPT = "your move: "
+#: How a terminal shows Ctrl-C.
+INTERRUPT = "^C"
 #: A word that differs between runs: a number, an ID or a digest. The name of the untrained model, g0, does not vary.
 VARIABLE_WORD = re.compile(r"(?!g0$).*\d.*|[a-f]{7,}")
 #: A variable word of at least this length is an ID that the reader copies into later commands.
@@ -45,7 +48,9 @@ def read_steps(page: str) -> list[Step]:
     for language, block in SHELL_BLOCK.findall(page):
         lines = iter(textwrap.dedent(block).splitlines())
         for line in lines:
-            if language == "console" and not line.startswith("$ "):
+            if line == INTERRUPT:
+                steps.append(Step(INTERRUPT))
+            elif language == "console" and not line.startswith("$ "):
                 steps[-1].shown_lines.append(line)
             elif line == "$ echo $?":
                 steps[-1].exit_code = int(next(lines))

@@ -9,9 +9,10 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
-from tests.docs.tutorials.pages import Step, find_missing_lines, map_shown_ids, read_steps
+from tests.docs.tutorials.pages import INTERRUPT, Step, find_missing_lines, map_shown_ids, read_steps
 from tests.external.containers.terminal import ROOT, TIMEOUT_S, Terminal
 from tests.support.waiting import wait_until
 
@@ -21,14 +22,23 @@ SHOWN_HOME = "/home/me"
 QUERY = re.compile(r"ringrift-node (status|elo|events|nodes$|[a-z ]+ (list|show)\b)")
 #: A node or a training run in the foreground, for which the reader opens another terminal.
 FOREGROUND_NODE = re.compile(r"ringrift-node (serve|train) [^&]*")
+#: The commands that need a package index.
+INSTALL_EXTRA = "python -m ringrift_cluster.fleet.libraries extra"
+INSTALLATIONS = ("pip install", INSTALL_EXTRA)
 #: Process 1 of the namespaces. Hiding /run keeps `fleet` from installing units in the systemd of the real machine.
 INIT_SCRIPT = "mount -t tmpfs tmpfs /run && ip link set lo up && hostname laptop && echo ready && read"
+
+
+def _read_exit_code(terminal: Path) -> str:
+    """Return the exit code of a terminal's command, or an empty string while the command runs."""
+    path = terminal / "exit-code"
+    return path.read_text().strip() if path.exists() else ""
 
 
 class Reader(Terminal):
     """A shell in a fresh clone, with an empty home directory.
 
-    Only `pip install` has a network. All other commands run in private network and PID namespaces, so they can use the
+    Only installations have a network. All other commands run in private network and PID namespaces, so they can use the
     documented ports and cannot reach a node that they did not start. `close` ends all their processes.
     """
 
@@ -41,6 +51,7 @@ class Reader(Terminal):
         (home / ".gitconfig").write_text("[user]\nname = me\nemail = me@example.org\n")
         self.variables["PWD"] = str(clone)
         self._real_ids: dict[str, str] = {}
+        self._foreground_terminals: list[Path] = []
         self._unshare = subprocess.Popen(
             ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash", "-c", INIT_SCRIPT],
             env=self.variables,
@@ -70,16 +81,16 @@ class Reader(Terminal):
     def _perform(self, step: Step) -> None:
         command = re.sub(r"\S+", lambda word: self._real_ids.get(word[0], word[0]), step.command)
         print(f"$ {command}", flush=True)
-        if command.startswith("pip install") and "--index-url" in command:
-            # The PyTorch index is not reachable everywhere, so this command finds its package already installed.
-            self._copy_torch()
-        elif command.startswith("pip install"):
+        if command.startswith(INSTALLATIONS):
             self._install_from_index(command)
-            return
         elif FOREGROUND_NODE.fullmatch(command):
-            self._start_foreground_node(command)
-            return
+            self._start_foreground_node(command, step)
+        elif command == INTERRUPT:
+            self._interrupt_foreground_node(step)
+        else:
+            self._run_and_compare(command, step)
 
+    def _run_and_compare(self, command: str, step: Step) -> None:
         outputs = []
 
         def prints_shown_output() -> bool:
@@ -100,22 +111,51 @@ class Reader(Terminal):
                     print(f"MISSING: {line}")
         self._real_ids |= map_shown_ids(step.shown_lines, outputs[-1])
 
-    def _start_foreground_node(self, command: str) -> None:
-        """Start a node as if in another terminal, and wait until it reports that it has started."""
-        log_number = len(list(self.home.glob("terminal-*.log")))
-        log_file = self.home / f"terminal-{log_number}.log"
-        log_file.touch()
-        self.try_run(f"{{\n{command}\n}} > {log_file} 2>&1 &")
-        wait_until(
-            lambda: re.search("event=node_started|Dashboard", log_file.read_text()),
-            f"the start of `{command}`",
-            TIMEOUT_S,
-        )
+    def _start_foreground_node(self, command: str, step: Step) -> None:
+        """Start a node as if in another terminal, and wait until it has started and printed the shown lines."""
+        terminal = Path(tempfile.mkdtemp(prefix="terminal-", dir=self.home))
+        self._foreground_terminals.append(terminal)
+        (terminal / "output").touch()
+        # Without `env`, a background command of a script ignores SIGINT.
+        self.try_run(f"""
+            (
+                set +e
+                env --default-signal=INT {command} &
+                echo $! > {terminal}/pid
+                wait $!
+                echo $? > {terminal}/exit-code
+            ) > {terminal}/output 2>&1 &
+        """)
+
+        def has_started_or_exited() -> bool:
+            started = re.search("event=node_started|Press Ctrl-C", (terminal / "output").read_text())
+            return bool(started or _read_exit_code(terminal))
+
+        wait_until(has_started_or_exited, f"the start of `{command}`", TIMEOUT_S)
+        self._compare_terminal_output(terminal, step)
+        assert not _read_exit_code(terminal), f"`{command}` has exited"
+
+    def _interrupt_foreground_node(self, step: Step) -> None:
+        """Press Ctrl-C in the terminal that was opened last."""
+        terminal = self._foreground_terminals.pop()
+        self.run(f"kill -INT $(cat {terminal}/pid)")
+        exit_code = wait_until(lambda: _read_exit_code(terminal), "the end of the command", TIMEOUT_S)
+        self._compare_terminal_output(terminal, step)
+        assert int(exit_code) == step.exit_code
+
+    def _compare_terminal_output(self, terminal: Path, step: Step) -> None:
+        output = (terminal / "output").read_text().replace(str(self.home), SHOWN_HOME)
+        print(output, end="", flush=True)
+        assert find_missing_lines(step.shown_lines, output) == []
+        self._real_ids |= map_shown_ids(step.shown_lines, output)
 
     def _install_from_index(self, command: str) -> None:
         """Run pip with the network and the package index of the user who runs the tests."""
         assert "VIRTUAL_ENV" in self.variables, "the page must activate a virtual environment before it installs"
-        variables = {**os.environ, "PATH": self.variables["PATH"]}
+        if command.startswith(INSTALL_EXTRA):
+            # The PyTorch index is not reachable everywhere, so the command finds the CPU build already installed.
+            self._copy_torch()
+        variables = {**os.environ, "PATH": self.variables["PATH"], "CUDA_VISIBLE_DEVICES": "-1"}
         subprocess.run(shlex.split(command, comments=True), cwd=self.variables["PWD"], env=variables, check=True)
 
     def _copy_torch(self) -> None:

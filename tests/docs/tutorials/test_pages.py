@@ -32,6 +32,8 @@ you won
 $ false
 $ echo $?
 1
+^C
+stopped
 ```
 """
 
@@ -43,6 +45,7 @@ def test_commands_are_read_with_their_continuation_lines_and_output() -> None:
         Step("ls \\\n    file"),
         Step("play", ["your move: c3", "you won"]),
         Step("false", exit_code=1),
+        Step("^C", ["stopped"]),
     ]
     assert steps[2].typed_lines == ["c3"]
     assert read_steps(read_sections(PAGE, ["Second"])) == steps[2:]

@@ -94,7 +94,13 @@ def test_the_engine_patch_tutorial_accepts_one_patch_and_rejects_another(reader:
 
 def test_the_fleet_tutorial(reader: Reader, tmp_path: Path) -> None:
     start_ssh_machines(reader, tmp_path)
-    reader.follow(read_tutorial("fleet"))
+    before_loss, after_loss = read_tutorial("fleet").split("Switch off `c`")
+    during_loss, after_return = after_loss.split("Switch on or reconnect `c`")
+    reader.follow(before_loss)
+    reader.run("ip link set to-c down")
+    reader.follow(during_loss)
+    reader.run("ip link set to-c up")
+    reader.follow(after_return)
 
 
 def test_the_readme_leads_to_a_first_promotion_of_a_game_and_a_project(reader: Reader) -> None:
@@ -106,5 +112,5 @@ def test_the_readme_leads_to_a_first_promotion_of_a_game_and_a_project(reader: R
 
 def test_the_readme_starts_a_cluster(reader: Reader) -> None:
     reader.follow("```sh\npython3 -m venv ~/venv\n. ~/venv/bin/activate\npip install .\n```")
-    reader.follow(read_readme("Start a cluster"))
+    reader.follow(read_readme("Start a cluster by hand"))
     assert "hello-1" in (reader.home / "state.json").read_text()

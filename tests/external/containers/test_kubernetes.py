@@ -68,7 +68,8 @@ def cluster(terminal: Terminal) -> Iterator[Cluster]:
     edit_manifest(terminal, "followers.yaml", r"limits: \{.*", f"limits: {{cpu: 1, memory: {MEMORY_LIMIT_BYTES}}}")
     edit_manifest(terminal, "followers.yaml", r"replicas: \d+", "replicas: 1")
     try:
-        for keyword in ("certs init", "create namespace", "apply -k"):
+        terminal.run(read_commands("security.md", "certs init"))
+        for keyword in ("certs issue", "create namespace", "apply -k"):
             terminal.run(read_commands(PAGE, keyword))
         forward_port(terminal)
         root = Cluster(terminal, "127.0.0.1:8770", terminal.home / "certs/ca.crt", terminal.home / "root-token")

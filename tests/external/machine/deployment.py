@@ -62,7 +62,8 @@ def start_host_nodes(guest: Guest) -> Cluster:
     workstation = guest.workstation
     home = workstation.home
     address = f"127.0.0.1:{guest.host_port}"
-    workstation.run(replace_once(read_commands(PAGE, "certs init"), "10.0.0.1", "127.0.0.1"))
+    workstation.run(read_commands("security.md", "certs init"))
+    workstation.run(replace_once(read_commands(PAGE, "certs issue"), "10.0.0.1", "127.0.0.1"))
 
     def start_node(node_id: str, **settings: object) -> None:
         configuration = _format_configuration(
@@ -72,8 +73,8 @@ def start_host_nodes(guest: Guest) -> Cluster:
         serve = f"ringrift-node serve --config-file {node_id}.toml"
         workstation.start(node_id, f"unset RINGRIFT_AUTH_TOKEN_FILE; exec setpriv --pdeathsig KILL {serve}")
 
-    start_node("a", cpu_slots=0, auth_token_file="token", tls_cert="certs/a.crt", tls_key="certs/a.key")
-    cluster = Cluster(workstation, address, home / "certs/ca.crt", home / "token")
+    start_node("a", cpu_slots=0, auth_token_file="root-token", tls_cert="certs/a.crt", tls_key="certs/a.key")
+    cluster = Cluster(workstation, address, home / "certs/ca.crt", home / "root-token")
     cluster.wait_for_voters("a")
     create_tokens = read_commands(PAGE, "tokens add alice")
     workstation.run(replace_once(create_tokens, "10.0.0.1:8770,10.0.0.2:8770,10.0.0.3:8770", address))
