@@ -64,7 +64,10 @@ def list_jobs(
     if since_hours is None:
         response = call.client.jobs(query)
     else:
-        earliest_ms = fetch_clock(call.client).find_earliest_time_ms(round(since_hours * 3_600_000))
+        clock = fetch_clock(call.client)
+        # The option accepts `inf`, which cannot be rounded.
+        max_age_ms = round(min(clock.compute_age_ms(0), since_hours * 3_600_000))
+        earliest_ms = clock.find_earliest_time_ms(max_age_ms)
         response = _fetch_jobs_since(call.client, query, earliest_ms)
     if (work_type or config or node) and not (response.active_jobs or ended or status or call.as_json):
         query = replace(query, ended=True)

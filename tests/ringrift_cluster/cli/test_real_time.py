@@ -40,6 +40,7 @@ def test_ages_and_since_include_a_recorded_night(stopped_voter: FakeVoter, cli: 
     assert format_duration(NIGHT_MS) not in cli("events", "--kinds", "ClusterResumed")
     assert format_duration(NIGHT_MS) in cli("nodes", "show", "gpu-1")
     assert format_duration(NIGHT_MS) in cli("nodes", "list", "-o", "wide")
+    cli("jobs", "list", "--since", "inf")
 
 
 @pytest.mark.parametrize("path", ["/status", "/raft/state"])

@@ -18,7 +18,7 @@ from ringrift_cluster.monitoring.champion_history import compute_elo_change, sam
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.history import History, SeriesSummary
 from ringrift_cluster.protocol.models import ModelView
-from statemachine.clock import ClusterClock
+from statemachine.clock import ClockGap, ClusterClock
 from statemachine.commands.branches import StartBranches
 from statemachine.commands.matches import RecordMatch
 from statemachine.query_results import Ranking
@@ -110,10 +110,13 @@ async def test_the_rating_history_ends_with_the_restored_champion_and_marks_the_
     cells = _format_series_figures(history, SERIES)
     assert cells[1:4] == [f"{champion['elo']:,.0f}", f"{champion['elo']:,.0f}", "2,000"]
     for width in (48, 3):
-        trend = _render_trend(history, SERIES, width)
+        trend = _render_trend(history, SERIES, width, ClusterClock(history.clock_ms))
         assert trend.index(ROLLBACK_MARK) == len(trend) - 1 < width
     earlier = (await api.get("/metrics/history?series=elo/*&from=-600&to=-60")).json()
     assert (earlier["summaries"][SERIES]["last"], earlier["rollbacks"]) == (2_000, [])
+    stop = ClockGap(history.clock_ms, 300_000)
+    trend = _render_trend(history, SERIES, 48, ClusterClock(history.clock_ms, (stop,)))
+    assert trend.index(ROLLBACK_MARK) == len(trend) - stop.duration_ms // 60_000
 
 
 def build_periods(names: str) -> list[ChampionPeriod]:
