@@ -11,8 +11,8 @@ from ringrift_cluster.protocol.base import DeduplicatedRequest
 from statemachine.commands.configs import LimitKind
 from statemachine.types import Id, Short
 
-#: The reason with which `train` pauses a config. Release 0.6.0 stored the same text, and `fleet create` looks for it.
-STOPPED_BY_TRAIN = "`train` was stopped"
+#: The author of the pause with which `train` ends. `fleet create` resumes such a config.
+PAUSED_BY_TRAIN = "train"
 #: The name under which each limit is set.
 LIMIT_NAMES: Mapping[LimitKind, str] = {
     LimitKind.GENERATIONS: "pause_after_generations",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -109,7 +111,6 @@ def test_a_run_moves_to_three_voters_although_every_step_is_interrupted(newcomer
     newcomer.create_until("restore")
 
     # No voter has started, so the run continues locally, and the next attempt must take its newer state.
-    newcomer.run("train", newcomer.project, "--pause-after", "1s")
     newcomer.run("train", newcomer.project, "--pause-after-generations", "1")
     local_state = read_state_offline(newcomer.data_dir).state
     newcomer.create_until("save_voter_list")
@@ -162,11 +163,28 @@ def test_a_running_train_moves_to_one_voter_and_keeps_training(newcomer: Newcome
     newcomer.run("fleet", "stop", "--all")
 
 
-def test_a_script_without_the_option_gets_an_empty_cluster(newcomer: Newcomer) -> None:
+def test_a_script_without_the_option_gets_an_empty_cluster_and_a_terminal_is_asked(newcomer: Newcomer) -> None:
+    command = [word for word in newcomer.create() if not word.startswith(("b=", "c="))]
+    newcomer.run(*command, "--carry-over", code=2)
     with newcomer.train():
         pass
-    command = [word for word in newcomer.create() if not word.startswith(("b=", "c="))]
     assert "--carry-over" in newcomer.run(*command)
     newcomer.run(*command, "--carry-over", code=2)
     with newcomer.client() as client:
         assert client.configs().configs == []
+    newcomer.run("fleet", "stop", "--all")
+    shutil.rmtree(newcomer.own.folder)
+    # The machine still has the first cluster, which must not be replaced.
+    newcomer.run(*command, "--carry-over", code=1)
+
+    command = [word for word in newcomer.create() if not word.startswith(("a=", "c="))]
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, b"\n")
+        program = [sys.executable, "-m", "ringrift_cluster", *command]
+        subprocess.run(program, stdin=terminal, stderr=terminal, env=newcomer.environment("operator"), check=True)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    with newcomer.client() as client:
+        assert [(view.config, view.paused) for view in client.configs().configs] == [(CONFIG, False)]

@@ -12,6 +12,7 @@ from ringrift_cluster.cli.commands.train import devices
 from ringrift_cluster.cli.commands.train.cluster import NODE_VARIABLES, LocalNode, is_cluster_configured
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, find_builtin_game
 from ringrift_cluster.cli.commands.train.view import fetch_rows, format_summary, is_paused_at_limit
+from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.configs import format_limits, format_pause
 from ringrift_cluster.cli.render.output import print_text
@@ -79,7 +80,8 @@ class SessionMessages:
 
     def print_reached_limit(self, view: ConfigView) -> None:
         command = self._format_command("train", view.config, "--pause-after", "none")
-        print_text(f"{view.config} was {format_pause(view)}. To continue, run `{command}`, or give a new limit.")
+        pause = format_pause(view, fetch_clock(self.call.client).gaps)
+        print_text(f"{view.config} was {pause}. To continue, run `{command}`, or give a new limit.")
 
     def print_farewell(self, configs: Sequence[str]) -> None:
         client = self.call.client

@@ -19,11 +19,12 @@ from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.styles import Style
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import ALL_ROWS
-from ringrift_cluster.protocol.configs import STOPPED_BY_TRAIN
+from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
 from statemachine.commands.jobs import StopJob
 from statemachine.origins import is_pipeline_item
 
 REFRESH_INTERVAL_S = 1.0
+PAUSE_REASON = "`train` was stopped"
 
 
 def run_training_session(call: CliContext, training_target: TrainingTarget) -> None:
@@ -144,7 +145,7 @@ def _stop_training(client: Client, configs: Sequence[str], *, stops_jobs: bool) 
     for config in configs:
         try:
             with show_progress(f"pausing {config}"):
-                client.config_pause(config, STOPPED_BY_TRAIN, by="cli")
+                client.config_pause(config, PAUSE_REASON, by=PAUSED_BY_TRAIN)
             if stops_jobs:
                 _stop_pipeline_jobs(client, config)
         except ClientError as error:
@@ -160,5 +161,5 @@ def _stop_pipeline_jobs(client: Client, config: str) -> None:
         # The job may have ended in the meantime.
         with suppress(Refused, Conflict, NotFound):
             if is_pipeline_item(client.work(job.work).work):
-                request = StopJob(job.job, job.fence, STOPPED_BY_TRAIN)
+                request = StopJob(job.job, job.fence, PAUSE_REASON)
                 client.run(client.session.send_command("/work/stop", request))

@@ -24,6 +24,7 @@ from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
     LocalRun,
     back_up_local_run,
     choose_local_run,
+    delete_temporary_backup,
     find_local_run,
 )
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
@@ -114,11 +115,13 @@ def _create_from_local_run(runner: MachineRunner, plan: NewClusterPlan) -> Creat
 
     missing_names = carry_over_run(runner, plan, lambda: back_up_local_run(find_local_run()), access_as_root)
     run = read_carried_run(cluster_files)
+    assert run is not None
+    delete_temporary_backup(Path(run.data_dir))
     with _connect_to_cluster(cluster_files) as client:
         views = client.configs().configs
         return replace(
             describe_created_cluster(client, plan, missing_names),
-            carried_over=run.data_dir if run else "",
+            carried_over=run.data_dir,
             training=[view.config for view in views if view.enabled and not (view.paused or view.parent)],
         )
 

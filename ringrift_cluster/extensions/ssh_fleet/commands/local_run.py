@@ -110,7 +110,7 @@ def back_up_local_run(run: LocalRun) -> Iterator[LocalBackup]:
     with ExitStack() as cleanups:
         try:
             cleanups.enter_context(DataDir(run.data_dir).shared_lock())
-            cleanups.callback(path.unlink, missing_ok=True)
+            cleanups.callback(delete_temporary_backup, run.data_dir)
             # The stored commit index can lag behind, and every entry of an only voter is committed.
             recovered = read_surviving_state(run.data_dir, run.voter.id)
             print_warnings(*(f"the local Raft log is damaged: {loss}" for loss in recovered.lost))
@@ -124,6 +124,12 @@ def back_up_local_run(run: LocalRun) -> Iterator[LocalBackup]:
             ) from error
         record = CarriedRun(recovered.report.cluster_id, run.voter.id, str(run.data_dir), run.extra)
         yield LocalBackup(record, path)
+
+
+def delete_temporary_backup(data_dir: Path) -> None:
+    """Delete the backup, which a killed command may have left behind."""
+    with suppress(OSError):
+        (data_dir / BACKUP_FILE).unlink(missing_ok=True)
 
 
 def _stop_local_node(run: LocalRun) -> None:

@@ -35,7 +35,7 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import format_m
 from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.protocol.configs import STOPPED_BY_TRAIN
+from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.peers import PeerStatus
 
@@ -266,7 +266,7 @@ def _wait_for_copies(client: Client, node_id: str) -> bool:
 def _resume_last_training(client: Client) -> None:
     """Unless a config is training, resume the game or the project that `train` has stopped last."""
     views = [view for view in client.configs().configs if view.enabled and not view.parent]
-    stopped_views = [view for view in views if view.pause_reason == STOPPED_BY_TRAIN]
+    stopped_views = [view for view in views if view.paused_by == PAUSED_BY_TRAIN]
     if not stopped_views or not all(view.paused for view in views):
         return
     last_view = max(stopped_views, key=lambda view: view.paused_at_ms)
