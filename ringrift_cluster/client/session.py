@@ -257,6 +257,7 @@ class Session:
             # A node that accepts no connection can use up `contact_s` before the other nodes have been tried.
             time_limit_s = self._retry_s if untried_urls else self._get_retry_time_limit_s()
             if not should_retry or self._clock() + wait_s > start_time + time_limit_s:
+                self.waits_since = None
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
                 if node_problem is not None and (is_unreachable_hint or isinstance(response, HttpReply)):

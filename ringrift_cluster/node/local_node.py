@@ -22,6 +22,7 @@ from ringrift_cluster.config.members import (
     parse_member,
     read_stored_node_id,
 )
+from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.raft.data_dir import DataDir
@@ -44,11 +45,11 @@ _LOCAL_DEFAULTS = {"stop_jobs": True, "progress_every_s": 2.0}
 class OtherClusterError(SettingsError):
     """A node must not start a cluster of its own, because it may belong to another cluster."""
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, advice: str = "") -> None:
         super().__init__(
             f"No voters are configured, and this is not a local node, because {reason}. Set --cluster (or"
             " RINGRIFT_P2P_VOTERS) to the same list on every node. For a separate cluster on this machine, use"
-            f" --cluster 127.0.0.1:{DEFAULT_PORT} and a new --data-dir."
+            f" --cluster 127.0.0.1:{DEFAULT_PORT} and a new --data-dir.{advice}"
         )
         self.reason = reason
 
@@ -71,7 +72,7 @@ def find_local_voter(settings: Settings) -> Member:
     if settings.role is Role.FOLLOWER or settings.port == 0:
         raise OtherClusterError("it is configured as a follower")
     if not is_loopback(settings.bind):
-        raise OtherClusterError(f"it listens on {settings.bind}")
+        raise OtherClusterError(f"it listens on {settings.bind}", advice=f" {GROWTH_HINT}.")
     address = format_host_port(settings.bind, settings.port or DEFAULT_PORT)
     raft_suffix = f"/{settings.raft_port}" if settings.raft_port else ""
     id_prefix = f"{settings.node_id}=" if settings.node_id else ""

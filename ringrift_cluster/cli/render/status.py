@@ -124,9 +124,10 @@ def _is_paused(value: Status, overview: Overview) -> bool:
 
 
 def _format_pause(value: Status, overview: Overview) -> Iterator[str]:
-    if not _is_paused(value, overview):
-        return
     price = _format_hourly_price(overview)
+    # The pause of the whole cluster has an alert, which lacks only the price.
+    if not _is_paused(value, overview) or (value.paused and not price):
+        return
     cost = f", and the machines still cost {price}" if price else ""
     config = "" if value.paused else next(row.config for row in overview.configs if row.state is ConfigState.PAUSED)
     command = f"ringrift-node resume {config}".strip()

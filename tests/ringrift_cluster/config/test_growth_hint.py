@@ -8,6 +8,7 @@ from ringrift_cluster.config.node_settings import Role
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.extensions.ssh_fleet.commands.install import _reject_loopback_voters
 from ringrift_cluster.extensions.ssh_fleet.machines import resolve_machine
+from ringrift_cluster.node.local_node import find_local_voter
 from ringrift_cluster.protocol.fleet import Fleet
 from tests.support.messages import raises_with
 
@@ -15,6 +16,11 @@ from tests.support.messages import raises_with
 def test_a_voter_that_would_listen_on_the_network_without_tls() -> None:
     with raises_with(SettingsError, "fleet create"):
         reject_insecure_bind(load_node_settings({"bind": "0.0.0.0"}), Role.VOTER, encrypted=False, requires_token=False)
+
+
+def test_a_local_node_that_would_listen_on_the_network() -> None:
+    with raises_with(SettingsError, "fleet create"):
+        find_local_voter(load_node_settings({"bind": "0.0.0.0"}))
 
 
 def test_a_remote_follower_of_a_local_node() -> None:

@@ -97,6 +97,13 @@ def test_bad_input_starts_and_stores_nothing(data_dir: Path, words: list[str]) -
     assert not data_dir.exists()
 
 
+def test_a_request_that_has_failed_is_not_reported_as_slow() -> None:
+    with Client(f"127.0.0.1:{free_ports(1)[0]}", retry_s=0) as client:
+        with pytest.raises(Unreachable):
+            client.status()
+        assert client.session.waits_since is None
+
+
 def test_different_games_get_different_configs() -> None:
     games = ["go", "go(komi=7)", "go(komi=-7)", "go(komi=7.5)", "go(board_size=7)", "go(board_size=7,komi=5)"]
     games += [f"go(board_size=9,komi=7.0,max_game_length={length})" for length in (200, 201)]
