@@ -13,7 +13,7 @@ from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
-from ringrift_cluster.cli.commands.train.local_run import use_local_run
+from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
@@ -253,7 +253,7 @@ def _format_reproduction_work_status(value: Remade) -> Iterable[str]:
 
 @app.command("get")
 def download_model(
-    call: CliContext,
+    call: LocalRunContext,
     config: OptionalConfig = "",
     model: Annotated[
         str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")
@@ -263,7 +263,6 @@ def download_model(
     ] = "",
 ) -> None:
     """Download a config's champion, or another model. A model that is a directory is unpacked."""
-    call = use_local_run(call)
     config, model = choose_config_and_model(call.client, config, model)
     row = call.client.model(model, ModelQuery(config=config)).model
     suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)

@@ -10,8 +10,7 @@ import msgspec
 
 from executors.engines import positions
 from executors.engines.protocol import Turn
-from ringrift_cluster.cli.commands.train.local_run import use_local_run
-from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
@@ -24,7 +23,7 @@ COMMANDS_HELP = "`back` undoes your last move, `hint` shows the model's choice, 
 
 
 def play_against_model(
-    call: CliContext,
+    call: LocalRunContext,
     config: OptionalConfig = "",
     model: Annotated[
         str, Argument(help="A generation such as g12, or a digest prefix. Default: the champion.", names="model")
@@ -35,7 +34,6 @@ def play_against_model(
 
     With --json, the complete game is printed when it ends.
     """
-    call = use_local_run(call)
     config, model = choose_config_and_model(call.client, config, model)
     game = _InteractiveGame(call.client, config, model, player, quiet=call.as_json)
     try:

@@ -130,7 +130,10 @@ class CliContext:
             try:
                 token = text_files.read(file.expanduser()).strip()
             except (OSError, text_files.InvalidTextError) as error:
-                raise fail(f"cannot read the token file {file} ({describe_read_error(error)}).", EXIT_USAGE) from error
+                is_unsaved = self.token_file is None and isinstance(error, FileNotFoundError)
+                advice = "; if `fleet create` or `fleet restore` was interrupted, run it again" if is_unsaved else ""
+                message = f"cannot read the token file {file} ({describe_read_error(error)}){advice}."
+                raise fail(message, EXIT_USAGE) from error
         if ca is not None:
             api = default_to_https(api)
         try:

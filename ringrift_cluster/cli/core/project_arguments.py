@@ -12,6 +12,8 @@ from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.projects import ProjectView
 
+MODEL_FILE_SUFFIXES = (".pt", ".onnx")
+
 
 def find_project(projects: Sequence[ProjectView], text: str) -> ProjectView | None:
     """Return the project with this name, or else the project that contains this path."""
@@ -42,6 +44,8 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
     A config takes precedence over a project with the same name. Exits if the project has several configs, or none.
     An option then gets only a warning, because a filter or a work item may name a config that has no settings.
     """
+    if text.endswith(MODEL_FILE_SUFFIXES):
+        return text  # `models export` needs no cluster for a file.
     try:
         # The command itself reports a cluster that is unavailable, after it has checked its other arguments.
         with call.client.session.without_retries():

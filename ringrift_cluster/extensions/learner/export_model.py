@@ -15,8 +15,7 @@ import msgspec
 
 from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
-from ringrift_cluster.cli.commands.train.local_run import use_local_run
-from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -41,7 +40,7 @@ class ExportedModel(msgspec.Struct, frozen=True):
 
 
 def export_model(
-    call: CliContext,
+    call: LocalRunContext,
     config: Annotated[
         str,
         Argument(help="The config, if the cluster has several, or a downloaded file such as best.pt.", names="config"),
@@ -65,7 +64,6 @@ def export_model(
             source = Path(config).expanduser()
             name, stem = config, source.stem
         else:
-            call = use_local_run(call)
             config, model = choose_config_and_model(call.client, config, model)
             row = call.client.model(model, ModelQuery(config=config)).model
             source = Path(folder, "model")

@@ -47,6 +47,8 @@ class InstallSpec:
     ready_s: float = READY_TIMEOUT_S
     #: If true, `wheel` is installed only on a machine that has no release yet.
     keeps_release: bool = False
+    #: The extras of a machine that has no release yet, if `extras` is empty.
+    default_extras: str = ""
 
 
 @dataclass(frozen=True)
@@ -108,8 +110,9 @@ async def install_node(
     release, filename = (kept_release, "") if kept_release else (spec.wheel.release, spec.wheel.filename)
     if filename:
         files[filename] = spec.wheel.data
+    extras = spec.extras or ("" if host_info["release"] else spec.default_extras)
     prepared = await shell.send_request(
-        "prepare", files, wheel=filename, release=release, extras=spec.extras, settings=settings
+        "prepare", files, wheel=filename, release=release, extras=extras, settings=settings
     )
 
     if start:

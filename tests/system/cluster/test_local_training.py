@@ -16,6 +16,7 @@ import psutil
 import pytest
 
 from ringrift_cluster.cli.commands.train.cluster import is_node_running
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND
 from ringrift_cluster.raft.recovery import read_state_offline
 from tests.support.gpu_cards import L4
 from tests.support.node_commands import cli
@@ -123,3 +124,13 @@ def test_a_run_moves_to_a_gpu_and_its_printed_commands_work_afterwards(tmp_path:
     state = read_state_offline(tmp_path / "data").state
     assert first_models < set(state.models)
     assert {job.work_type for job in state.jobs.values() if job.gpus} >= {"training", "evaluation"}
+
+
+@pytest.mark.system
+def test_a_model_command_starts_a_stopped_local_node_for_its_own_duration(tmp_path: Path) -> None:
+    machine = Machine(tmp_path)
+    with machine.run("serve") as process:
+        wait_until(lambda: machine.get("/status")["feature_level"] > 1, "the node", 120)
+    with machine.run("models", "get", "missing") as process:
+        assert process.wait(120) == EXIT_NOT_FOUND, machine.read_output()
+    assert not is_node_running(tmp_path / "data")

@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -35,6 +35,7 @@ from ringrift_cluster.raft.errors import DataDirLocked
 from statemachine.feature_levels import BASE_LEVEL
 
 LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
+DEFAULT_NODE = parse_member(DEFAULT_API.removeprefix("http://"))
 #: The variables that select a local run.
 NODE_VARIABLES = ("RINGRIFT_CONFIG", "RINGRIFT_DATA_DIR", "RINGRIFT_PORT")
 #: At this size, the log is renamed before the node starts, and replaces the previous such file.
@@ -101,8 +102,7 @@ def find_cluster(call: CliContext) -> str | LocalNodePlan:
 
 def _find_local_cluster(settings: Settings) -> str | LocalNodePlan:
     """Raises SettingsError and ForeignNodeError."""
-    default_node = parse_member(DEFAULT_API.removeprefix("http://"))
-    node = parse_member(f"{default_node.host}:{settings.port}") if settings.port else default_node
+    node = parse_member(f"{DEFAULT_NODE.host}:{settings.port}") if settings.port else DEFAULT_NODE
     try:
         voter = find_local_voter(settings)
     except SettingsError:
@@ -137,26 +137,25 @@ def is_node_running(data_dir: Path) -> bool:
         return False
 
 
-def connect_to_local_run(call: CliContext) -> CliContext:
-    """Return a context for this user's local run, whose stopped node is started until the command ends.
+@contextmanager
+def reach_local_run(call: CliContext) -> Iterator[str]:
+    """Yield the address of this user's local run, whose stopped node runs for the block. Default: `call.api`."""
+    cluster: str | LocalNodePlan = call.api
+    if not is_cluster_configured(call):
+        with suppress(SettingsError, ForeignNodeError):
+            cluster = _find_local_cluster(load_node_settings({}))
+    if isinstance(cluster, str):
+        yield cluster
+    elif cluster.is_new or _is_default_node_meant():
+        yield call.api
+    else:
+        with treat_termination_as_interrupt(), run_local_node(cluster):
+            yield cluster.url
 
-    Return `call` itself if a cluster is configured, or if there is no such run.
-    """
-    if is_cluster_configured(call):
-        return call
-    try:
-        cluster = _find_local_cluster(load_node_settings({}))
-    except (SettingsError, ForeignNodeError):
-        return call
-    context = click.get_current_context()
-    if isinstance(cluster, LocalNodePlan):
-        is_default_node_running = _is_listening(parse_member(DEFAULT_API.removeprefix("http://")))
-        # Without a variable, the command has always used the node at the default address.
-        if cluster.is_new or (is_default_node_running and not any(map(os.environ.get, NODE_VARIABLES))):
-            return call
-        context.with_resource(treat_termination_as_interrupt())
-        context.with_resource(run_local_node(cluster))
-    return context.with_resource(replace(call, api=cluster if isinstance(cluster, str) else cluster.url))
+
+def _is_default_node_meant() -> bool:
+    """Unless a variable selects a run, a node at the default address has precedence, as for every other command."""
+    return not any(map(os.environ.get, NODE_VARIABLES)) and _is_listening(DEFAULT_NODE)
 
 
 def is_cluster_configured(call: CliContext) -> bool:
@@ -214,6 +213,7 @@ class LocalNode:
         ending = f"has exited with code {code}"
         if code == 0:
             ending = "was stopped by another command"
+            cause = "if that command was `fleet create`, the training continues on the new cluster; "
         if code < 0:
             ending = f"was killed by signal {-code}"
             cause = "its jobs keep running for some minutes, and repeating this command takes them over; "

@@ -54,13 +54,15 @@ class SessionMessages:
         }
         effect = "stop watching" if is_watching else "stop the training"
         closing_note = "" if self.node else " If you close this terminal, the training continues."
+        if all(view.paused for view in list_views(client, configs)):
+            effect, closing_note = "exit", ""
         lines = [*self._describe_unused_gpus(configs), f"Press Ctrl-C to {effect}.{closing_note}"]
         self.call.emit(None, lambda _: ["", Fields(fields), *lines, ""])
 
     def _describe_cluster(self) -> str:
         if self.node is not None:
             return f"a node on this machine, with its data in {self.node.plan.data_dir}"
-        nodes = format_count(self.call.client.status().alive_peers, "node")
+        nodes = format_count(self.call.client.status().total_peers, "node")
         if self.call.saved_cluster:
             return f"your fleet of {nodes}"
         return f"{nodes} at {self.first_url}, which this command has not started"

@@ -20,7 +20,7 @@ from ringrift_cluster.cli.core.config_inference import list_root_configs
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.project_arguments import find_project, list_project_configs, looks_like_path
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client
 from ringrift_cluster.node.extension import GameConfigCreator
 from ringrift_cluster.projects import manifest, setting_changes
@@ -157,6 +157,8 @@ def _validate_limits(limits: Mapping[str, str]) -> None:
         split_limits_from_values(limits)
     except Problem as problem:
         raise fail(f"{problem}.", EXIT_USAGE) from problem
+    if any(amount.strip() == "0" for amount in limits.values()):
+        print_warnings("0 removes the limit, so the training runs until Ctrl-C")
 
 
 def find_builtin_game(client: Client, config: str) -> str | None:

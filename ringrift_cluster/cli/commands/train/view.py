@@ -40,6 +40,7 @@ class TrainingView:
         self._last_seq = last_seq
         self._alert_keys: set[tuple[str, str]] = set()
         self._next_line_s = 0.0
+        self._has_announced_wait = False
 
     def refresh(self, show_lines: Callable[..., None]) -> None:
         self._print_events()
@@ -54,8 +55,14 @@ class TrainingView:
 
     def has_finished_at_limit(self) -> bool:
         """Return whether every config has paused itself, and its running jobs have ended."""
-        views = (view for view in self._client.configs().configs if view.config in self._configs)
-        return all(is_paused_at_limit(view) and not view.running_jobs for view in views)
+        views = [view for view in self._client.configs().configs if view.config in self._configs]
+        if not all(map(is_paused_at_limit, views)):
+            return False
+        job_count = sum(view.running_jobs for view in views)
+        if job_count and not self._has_announced_wait:
+            self._has_announced_wait = True
+            print_timed_line(f"Waiting for {format_count(job_count, 'running job')}; press Ctrl-C to end the wait")
+        return not job_count
 
     def _print_events(self) -> None:
         # All kinds are read, because the position in a filtered list would fall behind the retained events.

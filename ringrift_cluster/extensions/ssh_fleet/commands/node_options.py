@@ -14,11 +14,13 @@ from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.config.unit_values import list_node_unit_values
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
+from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import read_carried_run
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import read_ca_and_revocation_list
 from ringrift_cluster.extensions.ssh_fleet.workflows.install import get_wheel_or_raise
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
@@ -88,4 +90,9 @@ def build_voter_install_spec(to: str, extra: str, settings: Sequence[str]) -> In
         overrides = parse_node_settings(settings, validate=not to)
     except (ValueError, SettingsError) as error:
         raise InvalidFleetInputError.from_error(error) from error
-    return InstallSpec(get_wheel_or_raise(to), (), extra, overrides, keeps_release=not to)
+    # `fleet create` has chosen this extra for the other voters, so the operator may not know it.
+    carried_run = read_carried_run(SavedClusterDirectory.for_current_user())
+    default_extras = carried_run.extra if carried_run else ""
+    return InstallSpec(
+        get_wheel_or_raise(to), (), extra, overrides, keeps_release=not to, default_extras=default_extras
+    )

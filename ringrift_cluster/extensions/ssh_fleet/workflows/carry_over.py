@@ -37,6 +37,7 @@ from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
 from statemachine.errors import UNDECODABLE
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 
 RECORD_FILE = "carry-over.json"
@@ -108,6 +109,11 @@ def carry_over_run(
             _replace_local_node(runner, client, run.node_id)
         else:
             _resume_last_training(client)
+        if (level := client.feature_level().level) < SUPPORTED_FEATURE_LEVEL:
+            runner.reporter.report_notice(
+                f"the cluster keeps the local run's feature level {level}; to enable the newer features, read the "
+                f"changelog's required actions, and run `ringrift-node cluster feature-level {SUPPORTED_FEATURE_LEVEL}`"
+            )
     _save_carried_run(cluster_files, structs.replace(run, is_finished=not missing_names))
     return missing_names
 
@@ -264,12 +270,12 @@ def _wait_for_copies(client: Client, node_id: str) -> bool:
 
 
 def _resume_last_training(client: Client) -> None:
-    """Unless a config is training, resume the game or the project that `train` has stopped last."""
+    """Unless a config is training, resume the game or the project that has trained last, if `train` stopped it."""
     views = [view for view in client.configs().configs if view.enabled and not view.parent]
-    stopped_views = [view for view in views if view.paused_by == PAUSED_BY_TRAIN]
-    if not stopped_views or not all(view.paused for view in views):
+    if not views or not all(view.paused for view in views):
         return
-    last_view = max(stopped_views, key=lambda view: view.paused_at_ms)
-    for view in stopped_views:
-        if view is last_view or (view.project and view.project == last_view.project):
+    last_view = max(views, key=lambda view: view.paused_at_ms)
+    for view in views:
+        is_last_run = view is last_view or (view.project and view.project == last_view.project)
+        if is_last_run and view.paused_by == PAUSED_BY_TRAIN:
             client.config_resume(view.config, by="fleet create")
