@@ -158,7 +158,7 @@ def _validate_limits(limits: Mapping[str, str]) -> None:
     except Problem as problem:
         raise fail(f"{problem}.", EXIT_USAGE) from problem
     if any(amount.strip() == "0" for amount in limits.values()):
-        print_warnings("0 removes the limit, so the training runs until Ctrl-C")
+        print_warnings("a limit of 0 removes that limit and does not pause")
 
 
 def find_builtin_game(client: Client, config: str) -> str | None:
