@@ -8,6 +8,7 @@ import re
 import shlex
 import signal
 import socket
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -43,6 +44,14 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.node_processes import free_ports
 from tests.support.state_machine import define_template, join_node
+
+
+@pytest.fixture(autouse=True)
+def default_hangup() -> Iterator[None]:
+    """Under `nohup`, `train` would ignore the SIGHUP with which a test ends it."""
+    previous_handler = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    yield
+    signal.signal(signal.SIGHUP, previous_handler)
 
 
 @pytest.fixture
