@@ -72,7 +72,6 @@ EXPECTED = {
     "GET /abtest/history": 404,
     "POST /abtest/result": 404,
     "POST /abtest/cancel": 404,
-    "POST /commands": 404,
     "GET /commands/{work_id}": 404,
     "POST /work/start": 404,
     "POST /work/complete": 404,

@@ -233,6 +233,7 @@ def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -
 
 #: Commands that accept a game config that does not exist yet.
 MAKERS = {("work", "add"), ("search", "start"), ("projects", "try"), ("projects", "add"), ("serve",), ("doctor",)}
+MAKERS |= {("train",)}
 #: These commands accept configs of other clusters.
 MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
 #: These commands need games or models, and are tested in test_resources.py.

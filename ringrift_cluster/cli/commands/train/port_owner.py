@@ -30,7 +30,8 @@ def is_port_of_this_user(port: int) -> bool:
 def _read_listening_user_ids(port: int) -> set[int]:
     """Unlike psutil, the kernel's tables also name the owners of sockets whose processes this user cannot inspect."""
     user_ids = set()
-    for table in (IPV4_TABLE, IPV6_TABLE) if IPV6_TABLE.exists() else (IPV4_TABLE,):
+    tables = (IPV4_TABLE, IPV6_TABLE) if IPV6_TABLE.exists() else (IPV4_TABLE,)
+    for table in tables:
         for line in table.read_text(encoding="ascii").splitlines()[1:]:
             _, local_address, _, state, _, _, _, user_id, *_ = line.split()
             address, _, port_text = local_address.partition(":")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.schema.artifacts import TRAINING_STATE
+from tests.simulation.cluster.cluster import OUTAGES_MS
 from tests.simulation.cluster.directed.nodes import start_autoscaling_cluster, submit_item_for_rented_machine
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.scenario import (
@@ -23,6 +24,15 @@ def restore_backup_without_newest_state(run: DirectedRun) -> None:
     run.run_for(minutes=30)
     run.administrator.finish_restore()
     run.require_new_models()
+
+
+def restore_after_outages(run: DirectedRun) -> None:
+    _back_up_paused_config(run)
+    for _ in OUTAGES_MS:
+        run.run_for(minutes=10)
+        run.world.cluster.restart_voters()
+    run.administrator.restore()
+    run.run_for(minutes=10)
 
 
 def recover_superseded_state(run: DirectedRun) -> None:

@@ -6,7 +6,7 @@ from statemachine.jobs.retries import apply_retry_policy
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.txn import Txn
-from tests.simulation.cluster.directed import lost_machines, returns
+from tests.simulation.cluster.directed import lost_machines, restores, returns
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
@@ -25,6 +25,11 @@ def _retry_item_of_any_job(txn: Txn, job: Job, error_class: str, reason: str) ->
 
 
 REVERTS = {
+    "ages-omit-outages": Revert(
+        Rule.AGES,
+        restores.restore_after_outages,
+        {"statemachine.cluster.clock_gaps._append_gap": lambda gaps, new_gap: gaps},
+    ),
     "training-waits-for-lease": Revert(
         Rule.RECOVERY,
         lost_machines.lose_trainer_after_checkpoint,
