@@ -11,7 +11,7 @@ from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.shared_options import Config, Reason
+from ringrift_cluster.cli.core.shared_options import Config, PauseAfter, PauseAfterGenerations, Reason
 from ringrift_cluster.cli.render.configs import (
     format_changed_values,
     format_limits,
@@ -23,8 +23,6 @@ from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
 from statemachine.feature_levels import CONFIG_CONTROLS
 
 OptionalConfig = Annotated[str | None, Argument(help="The config. Default: the whole cluster.", names="config")]
-PauseAfter = Annotated[str | None, Option(help="Pause after this much more time, such as 8h.", metavar="DURATION")]
-PauseAfterGenerations = Annotated[str | None, Option(help="Pause after this many more models.", metavar="N")]
 PauseAfterCost = Annotated[str | None, Option(help="Pause after spending this much more.", metavar="AMOUNT")]
 
 

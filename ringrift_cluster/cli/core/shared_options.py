@@ -36,6 +36,8 @@ Api = Annotated[
         help="Nodes to connect to, as comma-separated URLs or HOST:PORT. Uses HTTPS if RINGRIFT_TLS_CA is set.",
     ),
 ]
+PauseAfter = Annotated[str | None, Option(help="Pause after this much more time, such as 8h.", metavar="DURATION")]
+PauseAfterGenerations = Annotated[str | None, Option(help="Pause after this many more models.", metavar="N")]
 Json = Annotated[bool, Option("--json", help="Print the result to stdout as one JSON value.")]
 
 

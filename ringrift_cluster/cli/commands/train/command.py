@@ -6,11 +6,11 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.commands.pause import PauseAfter, PauseAfterGenerations, collect_limits
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.shared_options import PauseAfter, PauseAfterGenerations
 
 
 def train_game(
@@ -58,6 +58,7 @@ def train_game(
     if call.as_json:
         raise fail("`train` has no JSON output; use `ringrift-node events --follow --json` beside it.", EXIT_USAGE)
     # Imported here because they load slowly, and other commands load this module when they suggest `train`.
+    from ringrift_cluster.cli.commands.pause import collect_limits
     from ringrift_cluster.cli.commands.train.session import run_training_session
     from ringrift_cluster.cli.commands.train.targets import TrainingTarget
 
