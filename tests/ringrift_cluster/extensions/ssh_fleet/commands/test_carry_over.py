@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.extensions.ssh_fleet.commands import local_run, node_options
+from ringrift_cluster.extensions.ssh_fleet.commands import create, local_run, node_options
 from ringrift_cluster.extensions.ssh_fleet.workflows import carry_over
+from ringrift_cluster.extensions.ssh_fleet.workflows.restore_progress import RestoreProgress, save_restore_progress
+from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
 from statemachine.commands.configs import PauseConfig
 from tests.ringrift_cluster.cli.conftest import server, url, voter
@@ -58,3 +61,16 @@ def test_only_the_temporary_backup_is_deleted(tmp_path: Path) -> None:
     local_run.delete_temporary_backup(tmp_path)
     local_run.delete_temporary_backup(tmp_path / "deleted")
     assert [path.name for path in tmp_path.iterdir()] == ["cluster.backup"]
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_only_the_record_of_a_run_that_no_voter_has_is_deleted(tmp_path: Path, has_begun: bool) -> None:
+    cluster_files, run = SavedClusterDirectory(tmp_path), carry_over.CarriedRun("cluster", "node", "data", "")
+    carry_over._save_carried_run(cluster_files, run)
+    if has_begun:
+        progress = RestoreProgress("restore", run.cluster_id, [], [], {}, [], has_new_ca=True)
+        save_restore_progress(cluster_files, progress)
+    carried_run = carry_over.read_carried_run(cluster_files)
+    with pytest.raises(InvalidFleetInputError) if has_begun else nullcontext():
+        create._choose_run(cluster_files, carried_run, carry_over=False, as_json=False)
+    assert (tmp_path / carry_over.RECORD_FILE).exists() == has_begun
