@@ -54,7 +54,7 @@ def create_cluster(
     the missing steps and never replaces an existing cluster.
 
     A local run that is carried over keeps its configs, models, games, ratings and training states. Its node is stopped,
-    and its data directory is not changed.
+    and its data directory remains as a copy of the run.
     """
     from ringrift_cluster.extensions.ssh_fleet.commands.create import run_create_command
 

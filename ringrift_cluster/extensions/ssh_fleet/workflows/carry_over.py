@@ -1,7 +1,7 @@
 """Creates a cluster that continues a local run, by restoring a backup of that run.
 
-The local run is never changed. Until the first voter may have started, a repeated command therefore begins again with a
-new backup. After that, the new cluster may have accepted writes, so the command only performs the missing steps.
+The local run keeps all its data. Until the first voter may have started, a repeated command therefore begins again with
+a new backup. After that, the new cluster may have accepted writes, so the command only performs the missing steps.
 """
 
 from __future__ import annotations
@@ -201,7 +201,7 @@ def _plan_rest_of_restore(runner: MachineRunner, plan: NewClusterPlan, progress:
         )
     if installations[first_name]["restore_id"] != progress.restore_id:
         raise OperationAbortedError(
-            f"{first_name} no longer has the restored Raft log. The local run is unchanged, so uninstall the voters, "
+            f"{first_name} no longer has the restored Raft log. The local run is intact, so uninstall the voters, "
             f"delete {plan.cluster_files.folder}, and run this command again."
         )
     for name, installation in installations.items():
