@@ -11,9 +11,11 @@ from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from statemachine import queries
 from statemachine.accounting.usage import has_run_long_enough
 from statemachine.jobs import hung_jobs
 from statemachine.origins import is_pipeline_item
+from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -32,6 +34,8 @@ def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[
     if waited_ms < state.timing.alarm_after_ms or obstacle.wait is Wait.NOTHING:
         return None
     if obstacle.wait is Wait.LEADER:
+        if _has_test_just_been_superseded(state, key):
+            return None
         return waited_ms, replace(obstacle, cause="the leader has not queued the next step", remedy="check its log")
     if obstacle.wait is not Wait.WORK:
         return waited_ms, obstacle
@@ -41,6 +45,15 @@ def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[
         remedy = f"see `ringrift-node jobs show {item.work}`"
         return waited_ms, replace(obstacle, cause=f"{obstacle.cause}, but {reason}", remedy=remedy)
     return None if _waits_for_its_turn(state, key, item, stage, explainer) else (waited_ms, obstacle)
+
+
+def _has_test_just_been_superseded(state: State, key: str) -> bool:
+    """A code update discards a test and its open items, so the leader's next step has been due only since then."""
+    test_ids = (name for model in queries.candidate_digests(state, key) for name in state.index.tests.get(model, ()))
+    return any(
+        test.status is GauntletStatus.SUPERSEDED and state.now_ms - test.finished_at_ms < state.timing.alarm_after_ms
+        for test in map(state.gauntlets.__getitem__, test_ids)
+    )
 
 
 def _waits_for_its_turn(state: State, key: str, item: Work, stage: str, explainer: SchedulingExplainer) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.compat.cli_names import setting_display_name
 from ringrift_cluster.controllers.training import train
+from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
@@ -18,7 +19,7 @@ from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
 from ringrift_cluster.protocol.overview import ConfigState
 from statemachine.commands.cluster import PauseCluster
-from statemachine.commands.configs import PauseConfig, ResumeConfig
+from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, PauseConfig, ResumeConfig
 from statemachine.commands.jobs import ReportJob, ReportOutputUpload, StartOutputUpload, StopJob
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.query_results import Alarm
@@ -100,6 +101,26 @@ def test_a_disabled_controller_is_named_after_five_minutes(fleet: Fleet, control
 def test_a_controller_that_never_proposes_its_commands_is_noticed(fleet: Fleet) -> None:
     fleet.policies = [policy for policy in fleet.policies if policy is not queue_training]
     assert run_for(fleet, 8) == {"", "leader"}
+
+
+def test_the_leader_has_time_to_restart_a_test_that_new_code_has_ended() -> None:
+    fleet = build_fleet_with_one_config(CONFIG, slots=4)
+    fleet.apply(ChangeConfig(CONFIG, limits=(NewLimit(LimitKind.GENERATIONS, 1),)))
+    run_until_job(fleet, "gauntlet-")
+    fleet.policies = []
+    for _ in range(6 * 60_000 // TICK_MS):
+        fleet.send_heartbeats(TICK_MS)
+    for job in fleet.list_live_jobs():
+        report_steps(fleet, job, 1, 10)
+    assert find_alert(fleet) is None
+    template_name = fleet.state.configs()[CONFIG].gate.stage.template
+    template = fleet.state.template(template_name)
+    fleet.apply(change_setting(f"template/{template_name}", replace(template, argv=(*template.argv, "--new"))))
+    for statuses in (["superseded"], ["superseded", "running"]):
+        fleet.apply(*run_gauntlets(fleet.state))
+        assert [test.status for test in fleet.state.gauntlets.values()] == statuses
+        assert find_alert(fleet) is None
+    assert run_for(fleet, 6) == {"", "leader"}
 
 
 def test_the_views_outlast_a_crashing_controller(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
