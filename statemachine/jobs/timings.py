@@ -166,7 +166,10 @@ def _read_reported_ms(job: Job, metric: str) -> int:
 
 def _add_training_sample(txn: Txn, row: PipelineTimings, job: Job, sample: JobSample, unit: str) -> PipelineTimings:
     timing, node = row.training, job.peer
-    batch_size = txn.state.work[job.work].spec.params.get("batch_size", "")
+    spec = txn.state.work[job.work].spec
+    template = txn.state.template(spec.template)
+    params = (template.defaults if template else {}) | spec.params
+    batch_size = params.get("batch_size", "")
     setup = TrainingSetup(job.needs.gpus * job.needs.nodes, batch_size) if job.needs.gpus or batch_size else UNSET
     if txn.cluster.supports(TRAINING_SETUPS) and setup != row.training_setup:
         row = replace(row, training_setup=setup)

@@ -15,7 +15,7 @@ from statemachine.feature_levels import (
 from statemachine.jobs.hung_jobs import MIN_GAP_SAMPLES, explain_if_hung
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress, Needs
-from tests.support.state_machine import change_setting
+from tests.support.state_machine import change_setting, define_template
 from tests.support.timed_jobs import START_MS, TimedPipeline
 
 NODES = dict.fromkeys("ab", "")
@@ -132,3 +132,15 @@ def test_training_is_measured_anew_with_other_gpus_or_another_batch(level: int, 
         pipeline.finish_training(work)
         samples.append(len(pipeline.timings.training.recent))
     assert samples == expected_samples
+
+
+@pytest.mark.parametrize(("batch_size", "samples"), [("64", 2), ("256", 1)])
+def test_the_default_batch_of_a_template_is_timed_like_an_explicit_batch(batch_size: str, samples: int) -> None:
+    pipeline = TimedPipeline(NODES)
+    pipeline.cluster.apply_steps(define_template(defaults={"batch_size": "64"}))
+    pipeline.train("a")
+    assert pipeline.timings.training_setup.batch_size == "64"
+    work = pipeline.start("training", "a", params={"batch_size": batch_size})
+    pipeline.wait(2_000)
+    pipeline.finish_training(work)
+    assert len(pipeline.timings.training.recent) == samples
