@@ -66,6 +66,17 @@ def find_item_obstacle(
         return Obstacle(
             "exclusive", f"another {spec.work_type} job for {spec.config or 'no config'} is already running"
         )
+    if spec.work_type in EXCLUSIVE_TYPES and (rival := _find_returnable_job_of_other_item(state, work)):
+        return Obstacle("exclusive", f"the {spec.work_type} job {rival.job} continues if {rival.peer} returns")
+    return None
+
+
+def _find_returnable_job_of_other_item(state: State, work: Work) -> Job | None:
+    """A replaced job is not counted as live, but its reinstatement must not give a config two exclusive jobs."""
+    for job in map(state.jobs.__getitem__, sorted(state.index.replaced_jobs)):
+        is_rival = job.work != work.work and (job.work_type, job.config) == (work.spec.work_type, work.spec.config)
+        if is_rival and job in list_reinstatable_jobs(state, state.work[job.work]):
+            return job
     return None
 
 

@@ -171,6 +171,13 @@ def test_the_replaced_job_of_a_cancelled_item_does_not_block_the_next_training()
     assert cluster.status("w") == "cancelled"
 
 
+def test_other_training_of_the_config_waits_while_the_replaced_job_can_return() -> None:
+    cluster = replace_first_job(add_work("mine", "training"), add_work("unrelated", "training", "other"))
+    cluster.assert_placement_refused(assign_work("mine", "b"), "exclusive")
+    cluster.apply_steps(assign_work("unrelated", "c"), CancelWork("w"), assign_work("mine", "b"))
+    assert cluster.status("mine") == cluster.status("unrelated") == "claimed"
+
+
 def test_neither_a_reliable_node_nor_the_running_job_of_a_user_is_touched() -> None:
     cluster = create_cluster(
         TRAINING, assign_work("w", "b"), add_work("own"), assign_work("own", "a"), start_job("own")

@@ -121,6 +121,9 @@ class ReplacementOracle:
         for job in map(state.jobs.__getitem__, sorted(state.index.replaced_jobs)):
             if job.work == item.work and state.peers[job.peer].status == "alive" and self._could_serve_item(job):
                 self._report(f"{item.job} was placed, although {job.job} runs on a reliable node")
+            is_other_training = job.work != item.work and job.work_type == item.spec.work_type == "training"
+            if is_other_training and job.config == item.spec.config and self._could_serve_item(job):
+                self._report(f"{item.job} was placed, although the training job {job.job} can return")
 
     def _find_process(self, job: Job) -> Process | None:
         machine = self._world.machines.get(job.peer)
