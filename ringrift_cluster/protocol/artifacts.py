@@ -89,7 +89,7 @@ class SyncStatus(Struct, frozen=True):
     """The missing replicas of all artifacts, a page of the replication plan, and this node's progress on its part."""
 
     #: SYNCED if no artifact lacks a replica, SYNCING if one does, LOST if an artifact has no live replica.
-    #: A second copy outside the storage nodes counts as lacking only while a node has room for it.
+    #: An optional second copy counts as lacking only while a node has room for it.
     state: str
     #: The replicas that are planned for the artifacts of this page.
     missing: list[MissingCopy]
@@ -120,7 +120,7 @@ class SyncStatus(Struct, frozen=True):
     lost_files: int | None = None
     #: The storage nodes that cannot accept a missing replica, and why.
     obstacle: str = ""
-    #: The headlines of the alerts `uploads_failing` and `storage_failing`, which name a node and its error.
+    #: The headlines of the alerts about failing uploads, failing storage, and files that depend on one machine.
     failures: tuple[str, ...] = ()
 
 

@@ -8,7 +8,9 @@ The transition of `ReleaseHolder` uses `must_keep_copy`, so a change to its resu
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
+from itertools import islice
 
 from statemachine import queries
 from statemachine.artifacts.durability import Durability, configured_copies, is_permanent_node
@@ -24,6 +26,13 @@ from statemachine.work.project_versions import PROJECT
 
 #: The number of a config's newest candidates that are essential. Candidates accumulate while the gate cannot run.
 ESSENTIAL_CANDIDATES = 3
+
+
+def has_two_permanent_holders(state: State, is_eligible: Callable[[Peer], bool]) -> bool:
+    """Count buckets and eligible permanent nodes. Every status request asks, so the search ends at the second node."""
+    peers = map(state.peers.__getitem__, state.index.with_own_disk)
+    nodes = (peer for peer in peers if is_eligible(peer) and is_permanent_node(state, peer))
+    return len(list(islice(nodes, 2))) + len(state.index.store_nodes) >= 2
 
 
 class SecondCopies:
@@ -58,6 +67,10 @@ class SecondCopies:
     def lacks_second_copy(self, row: Artifact) -> bool:
         """A copy on a suspect node counts, so that a short outage moves no files."""
         return row.kind in self._kinds and len(self._find_permanent_holders(row, REACHABLE)) < 2
+
+    def is_second_copy_required(self, row: Artifact) -> bool:
+        """Return whether a file needs a second copy even if no machine can take the copy now."""
+        return row.digest in self.essential_digests and has_two_permanent_holders(self._state, lambda peer: True)
 
     def must_keep_copy(self, row: Artifact, node: str) -> bool:
         """Return whether an essential file needs this node's copy. A suspect node may be gone, so it replaces none."""

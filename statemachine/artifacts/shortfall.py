@@ -1,6 +1,6 @@
 """Summarizes the missing copies of all files, whether or not any node can make them.
 
-Spare copies of games, and second copies outside the storage nodes, are missing only while a node can take them.
+Spare copies of games, and second copies of files that are not essential, are missing only while a node can take them.
 """
 
 from __future__ import annotations
@@ -102,12 +102,14 @@ def _count_copies_to_make(state: State, durability: Durability, stores: set[str]
 def _list_files_awaiting_second_copy(
     state: State, durability: Durability, groups: list[list[Artifact]]
 ) -> list[Artifact]:
-    """Return the files for whose second copy a node has room. The files of a group share their kind and holders."""
+    """Return the files whose second copy is required or possible. The files of a group share their kind and holders."""
     second_copies = SecondCopies(state)
     awaiting_files: list[Artifact] = []
     for files in groups:
         if second_copies.lacks_second_copy(files[0]):
-            awaiting_files += [row for row in files if second_copies.list_targets(row)]
+            awaiting_files += [
+                row for row in files if second_copies.is_second_copy_required(row) or second_copies.list_targets(row)
+            ]
     single_copies = (row for files in groups if count_copies(files[0], durability.storage) == 1 for row in files)
     return awaiting_files + [row for row, _ in choose_nodes_for_spare_games(state, single_copies)]
 

@@ -10,6 +10,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Cu
 from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key, split_into_chunks
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
+from ringrift_cluster.monitoring.alerts.copies import find_single_machine_alerts
 from ringrift_cluster.monitoring.alerts.node_problems import TRANSFER_PROBLEMS, find_node_problem_alerts
 from ringrift_cluster.protocol.artifacts import (
     DoubtedCopy,
@@ -103,6 +104,7 @@ def _build_sync_status(
         sync_state = "SYNCING"
     else:
         sync_state = "SYNCED"
+    transfer_alerts = (alert for alert in find_node_problem_alerts(state) if alert.kind in TRANSFER_PROBLEMS)
     return SyncStatus(
         state=sync_state,
         missing=missing,
@@ -126,7 +128,7 @@ def _build_sync_status(
         missing_copies=shortfall.copies,
         lost_files=len(shortfall.lost),
         obstacle=shortfall.obstacle,
-        failures=tuple(alert.headline for alert in find_node_problem_alerts(state) if alert.kind in TRANSFER_PROBLEMS),
+        failures=tuple(alert.headline for alert in (*transfer_alerts, *find_single_machine_alerts(state))),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 
 from msgspec.structs import replace
@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
-from statemachine.artifacts.durability import Durability, count_copies, designated_storage_nodes, is_permanent_node
+from statemachine.artifacts.durability import Durability, count_copies, designated_storage_nodes
 from statemachine.artifacts.last_copies import COPY_MS
-from statemachine.artifacts.second_copies import SecondCopies
+from statemachine.artifacts.second_copies import SecondCopies, has_two_permanent_holders
 from statemachine.models.names import format_model_name
 from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import Artifact
@@ -128,28 +128,21 @@ def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
         advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
         yield UNDER_REPLICATED_MODELS.build_alert(len(under_replicated), headline, advice)
     else:
-        yield from _find_single_machine_alerts(state)
-
-
-def _has_two_permanent_holders(state: State, is_eligible: Callable[[Peer], bool]) -> bool:
-    """Count buckets and eligible permanent nodes. Every status request asks, so the search ends at the second node."""
-    peers = map(state.peers.__getitem__, state.index.with_own_disk)
-    nodes = (peer for peer in peers if is_eligible(peer) and is_permanent_node(state, peer))
-    return len(list(islice(nodes, 2))) + len(state.index.store_nodes) >= 2
+        yield from find_single_machine_alerts(state)
 
 
 def _is_second_copy_overdue(state: State, row: Artifact) -> bool:
     """A quick pipeline replaces its files before they are old, so a known obstacle counts at any age."""
     job = state.jobs.get(row.job)
     if job is not None and job.output_upload and row.digest not in job.output_upload.copies:
-        return _has_two_permanent_holders(state, lambda peer: True)
-    if not _has_two_permanent_holders(state, lambda peer: peer.joined_at_ms <= state.now_ms - COPY_MS):
+        return has_two_permanent_holders(state, lambda peer: True)
+    if not has_two_permanent_holders(state, lambda peer: peer.joined_at_ms <= state.now_ms - COPY_MS):
         return False
-    has_second_machine = _has_two_permanent_holders(state, lambda peer: peer.status in REACHABLE)
+    has_second_machine = has_two_permanent_holders(state, lambda peer: peer.status in REACHABLE)
     return not has_second_machine or state.now_ms - row.created_at_ms >= (OUTPUT_COPY_MS if row.job else COPY_MS)
 
 
-def _find_single_machine_alerts(state: State) -> Iterator[Alarm]:
+def find_single_machine_alerts(state: State) -> Iterator[Alarm]:
     """Report the files from which training continues, if they depend on one of several permanent machines."""
     second_copies = SecondCopies(state)
     rows = map(state.artifacts.__getitem__, sorted(second_copies.essential_digests))

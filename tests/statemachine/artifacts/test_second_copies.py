@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ringrift_cluster.api.routes.artifact_replication import _build_sync_status
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
@@ -123,7 +124,10 @@ def test_a_lower_setting_or_level_asks_for_no_second_copy(copies, level):
 )
 def test_a_follower_makes_room_only_for_essential_files(facts, expected):
     state = train_on_the_voter(join_node("b", **facts)).state
-    assert {copy.digest for copy in plan_copies(state).copies} == set(measure_shortfall(state).digests) == expected
+    assert {copy.digest for copy in plan_copies(state).copies} == expected
+    # A machine that is being reclaimed is not permanent.
+    is_permanent = not facts.get("not_ready", "").startswith(PREEMPTED)
+    assert set(measure_shortfall(state).digests) == (expected | ESSENTIAL if is_permanent else set())
 
 
 def test_a_follower_stands_in_for_a_full_storage_node():
@@ -156,5 +160,8 @@ def test_a_single_copy_raises_an_alert_only_if_another_permanent_machine_exists(
     assert count_alerted_files(make_planned_copies(cluster)) == 0
     cluster.apply_steps(LeavePeer("b", 1))
     assert count_alerted_files(cluster) == len(ESSENTIAL)
+    status = _build_sync_status(cluster.state, measure_shortfall(cluster.state), 0, "a", None)
+    assert (status.state, status.missing_copies, len(status.failures)) == ("SYNCING", len(ESSENTIAL), 1)
     cluster.apply_steps(RemovePeer("b"))
     assert count_alerted_files(cluster) == 0
+    assert measure_shortfall(cluster.state).digests == []

@@ -187,7 +187,7 @@ REVERTS = {
     "single-machine-raises-no-alert": Revert(
         Rule.COPIES,
         copies.fill_disk_of_only_follower,
-        {"ringrift_cluster.monitoring.alerts.copies._find_single_machine_alerts": lambda *_: ()},
+        {"ringrift_cluster.monitoring.alerts.copies.find_single_machine_alerts": lambda *_: ()},
     ),
     "games-get-no-spare-copy": Revert(
         Rule.COPIES, copies.fill_storage_nodes_with_spare_games, {"statemachine.cluster.control.SPARE_GAMES": NEVER}
