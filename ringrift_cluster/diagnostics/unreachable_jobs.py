@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.config_advice import describe_config_change
-from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
-from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.controllers.health.replacement import (
+    is_replaceable_item,
+    is_replacement_enabled,
+    is_replacement_expected,
+)
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from statemachine.cluster.reliability import describe_node_status
 from statemachine.feature_levels import JOB_REPLACEMENT
@@ -16,13 +19,6 @@ from statemachine.state import State
 from statemachine.work.availability import describe_node_retirement
 from statemachine.work.gang_members import list_gang_members
 from statemachine.work.replaced_jobs import list_reinstatable_jobs
-
-
-def is_replacement_expected(state: State, item: Work) -> bool:
-    """Return whether the item's job is replaced when its node is suspect."""
-    if not state.cluster.supports(JOB_REPLACEMENT) or state.is_paused or find_disabled_controller(state, "replacement"):
-        return False
-    return is_replaceable_item(item) and is_replacement_enabled(state, item)
 
 
 def advise_on_enabling_replacement(state: State, item: Work) -> str:

@@ -13,15 +13,14 @@ from executors.engines import version_players
 from executors.engines.player_options import strip_player_options
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation import openings, time_limits
-from ringrift_cluster.controllers.health.replacement import is_replaceable_item, is_replacement_enabled
+from ringrift_cluster.controllers.health.replacement import will_job_be_moved
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine import generated_ids
 from statemachine.accounting.program_limits import GROUPS_PER_JOB, apply_size_limit
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
-from statemachine.feature_levels import JOB_REPLACEMENT, TEST_CONDITIONS
-from statemachine.jobs.lifecycle import is_revocable
+from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import HEURISTIC
@@ -277,11 +276,7 @@ def is_on_unreachable_node(state: State, item: Work) -> bool:
     if job is None:
         return False
     peer = state.peers.get(job.peer)
-    if peer is None or peer.status is PeerStatus.ALIVE:
-        return False
-    if job.claim or not state.cluster.supports(JOB_REPLACEMENT) or not state.controller("replacement").enabled:
-        return True
-    return not is_revocable(job) and not (is_replaceable_item(item) and is_replacement_enabled(state, item))
+    return peer is not None and peer.status is not PeerStatus.ALIVE and not will_job_be_moved(state, job)
 
 
 def iter_pending_evaluations(state: State, key: str) -> Iterator[Work]:

@@ -52,6 +52,22 @@ def is_replacement_enabled(state: State, item: Work) -> bool:
     return any(argument.startswith(f"{WORKLOADS}.") for argument in template.argv)
 
 
+def is_replacement_expected(state: State, item: Work) -> bool:
+    """Return whether the item's job is replaced when its node is suspect."""
+    return _is_controller_active(state) and is_replaceable_item(item) and is_replacement_enabled(state, item)
+
+
+def will_job_be_moved(state: State, job: Job) -> bool:
+    """Return whether this controller revokes or replaces a job if its node stays unreachable."""
+    if job.claim or not _is_controller_active(state):
+        return False
+    return is_revocable(job) or is_replacement_expected(state, state.work[job.work])
+
+
+def _is_controller_active(state: State) -> bool:
+    return state.cluster.supports(JOB_REPLACEMENT) and not state.is_paused and state.controller("replacement").enabled
+
+
 def _plan_replacements(state: State) -> Iterator[Command]:
     for node_name, job_ids in state.index.live_jobs.items():
         node = state.peers.get(node_name)

@@ -6,13 +6,11 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.health.replacement import is_replaceable_item
+from ringrift_cluster.controllers.health.replacement import is_replaceable_item, will_job_be_moved
 from ringrift_cluster.controllers.obstacles import find_pause
-from ringrift_cluster.diagnostics.unreachable_jobs import describe_wait_for_unreachable_node, is_replacement_expected
+from ringrift_cluster.diagnostics.unreachable_jobs import describe_wait_for_unreachable_node
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.feature_levels import JOB_REPLACEMENT
-from statemachine.jobs.lifecycle import is_revocable
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import LIVE_WORK
@@ -46,5 +44,4 @@ def _does_pipeline_wait_for_lease(state: State, job: Job) -> bool:
         return False
     if state.config(job.config) is None or find_pause(state, job.config):
         return False
-    will_be_revoked = is_revocable(job) and state.cluster.supports(JOB_REPLACEMENT)
-    return not will_be_revoked and not is_replacement_expected(state, item)
+    return not will_job_be_moved(state, job)

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.admin import find_stale_jobs
 from ringrift_cluster.api.routes.work import get_work_item
+from ringrift_cluster.controllers.health.replacement import is_replacement_expected
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
-from ringrift_cluster.diagnostics.unreachable_jobs import is_replacement_expected
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
 from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_wait_alerts
