@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,7 +27,8 @@ from statemachine.commands.work import PlaceWork
 from statemachine.replica import NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
-from statemachine.settings import Artifacts
+from statemachine.settings import Artifacts, Timing
+from statemachine.settings.templates import OutputRule
 from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, build_python_template, run_agent_node
@@ -44,6 +46,37 @@ async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+
+
+@pytest.mark.parametrize(("work_type", "lease_s", "outage_s"), [("task", 300, 220), ("training", 900, 820)])
+async def test_the_longest_disconnection_that_a_job_survives_by_default(
+    tmp_path: Path, work_type: str, lease_s: int, outage_s: int
+) -> None:
+    async with run_agent_node(tmp_path, Timing()) as node:
+        cluster = node.cluster
+        program = UNTIL_GO + 'open("out/model.pt", "w").write("weights")'
+        template = build_python_template(program, outputs=(OutputRule("*.pt", "model"),))
+        job = node.assign_job(template, work_type=work_type)
+        await node.wait_for_output(job.job, "up")
+        job_dir = node.folder(job.job)
+        # In the worst case, the disconnection begins just before the next heartbeat.
+        cluster.is_disconnected = True
+        cluster.advance_clock(Timing().heartbeat_ms / 1000 + outage_s)
+        await wait_until_async(lambda: cluster.refused_heartbeats)
+
+        # A shim reads the real clock, so the test compares the times at which the shim will send its signals.
+        order = json.loads((job_dir / "order.json").read_text())
+        lease_end_s = shim_files.read_lease(str(job_dir), 0.0)
+        sigkill_s = lease_end_s - order["margin_s"]
+        sigterm_s = sigkill_s - order["grace_s"]
+        assert sigterm_s == pytest.approx(cluster.clock.boot_s(), abs=0.01)
+        assert sigkill_s == pytest.approx(node.agent.runtime.last_heartbeat_s + lease_s - 5, abs=0.01)
+
+        cluster.is_disconnected = False
+        await cluster.advance_until(lambda: shim_files.read_lease(str(job_dir), 0.0) > lease_end_s)
+        (job_dir / "go").touch()
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        assert [row.job for row in cluster.jobs_of("w")] == [job.job]
 
 
 async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent(tmp_path: Path) -> None:

@@ -64,6 +64,15 @@ def test_selfplay_goes_on_until_a_training_has_waited_longer_than_the_setting(fl
     assert "overdue-1" in command.reason
 
 
+def test_by_default_training_preempts_selfplay_after_10_minutes(fleet: Fleet) -> None:
+    fleet.apply(ChangeSetting("timing", settings_codec.encode(st.Timing())))
+    training(fleet)
+    wait(fleet, 598_000)
+    assert stopped(fleet) == []
+    wait(fleet, 4_000)
+    assert sorted(stopped(fleet)) == ["s0.1", "s1.1"]
+
+
 def test_preempted_capacity_is_reserved_and_not_preempted_twice(fleet: Fleet) -> None:
     training(fleet)
     wait(fleet)

@@ -167,6 +167,14 @@ def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
         assert (cluster.state.peers["a"].flaps, cluster.events("PeerHeld")) == (1, [])
 
 
+def test_by_default_the_tenth_failure_quarantines_a_node():
+    cluster = given(join_node("a"), join_node("b"))
+    for number in range(10):
+        assert cluster.events("PeerHeld") == []
+        cluster.apply_steps(add_work(f"w{number}"), assign_work(f"w{number}", "a"), fail_job(f"w{number}"))
+    assert cluster.events("PeerHeld") == ["a"]
+
+
 def test_a_job_without_a_process_does_not_count_against_its_node():
     cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"), fail_job("w1", "lost"))
     assert (cluster.state.peers["a"].failures, cluster.state.work["w1"].attempts) == (0, 0)

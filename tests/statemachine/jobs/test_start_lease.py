@@ -46,6 +46,19 @@ def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level:
     assert cluster.state.work["w"].attempts == 0
 
 
+@pytest.mark.parametrize(
+    ("work_type", "has_started", "minutes"), [("training", False, 5), ("training", True, 15), ("selfplay", True, 5)]
+)
+def test_the_default_time_until_the_item_of_a_dead_node_is_requeued(
+    work_type: str, has_started: bool, minutes: int
+) -> None:
+    cluster = given(join_gang_node("a"), add_work("w", work_type), assign_work("w", "a"))
+    if has_started:
+        cluster.apply_steps(RENEWAL, start_job("w"))
+    assert_requeued_after(cluster, minutes * 60_000)
+    assert cluster.state.work["w"].attempts == 0
+
+
 @pytest.mark.parametrize("report", [RENEWAL, start_job("w")], ids=["renewed", "running"])
 def test_a_job_that_may_be_running_keeps_its_item_for_the_full_lease(report: Step) -> None:
     cluster = cluster_with(add_work("w"), assign_work("w", "a"), report, report)

@@ -7,6 +7,7 @@ import pytest
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import GpuReading
+from statemachine.settings import Timing
 from statemachine.types import Gpu
 
 
@@ -26,7 +27,7 @@ class Machine:
 
 
 def test_only_an_assigned_gpu_is_idle_after_start_up_and_the_limit_until_it_is_used() -> None:
-    machine = Machine()
+    machine = Machine(Timing().gpu_idle_ms / 1000)
     assert machine.run(15, percent=1) == ()
     assert machine.run(2) == ("a",)
     assert machine.run(1, percent=2) == ()

@@ -20,6 +20,12 @@ async def test_a_browser_gets_the_page_and_a_program_the_banner(client: httpx.As
     assert (await client.get("/", headers={"accept": "application/json"})).json()["node_id"] == "a"
 
 
+async def test_only_the_static_files_need_no_token(auth_client: httpx.AsyncClient) -> None:
+    assert (await auth_client.get("/", headers={"accept": "text/html"})).status_code == 200
+    assert (await auth_client.get("/dashboard/main.js")).status_code == 200
+    assert (await auth_client.get("/")).status_code == 401
+
+
 async def test_the_old_address_leads_to_the_page(client: httpx.AsyncClient) -> None:
     answer = await client.get("/dashboard", headers=BROWSER)
     assert (answer.status_code, answer.headers["location"]) == (307, "./")

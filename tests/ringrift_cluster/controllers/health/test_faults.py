@@ -22,8 +22,8 @@ from tests.support.state_machine import (
 )
 
 
-def silent_jobs(count: int) -> StateMachineCluster:
-    cluster = given(change_setting("timing", Timing(hung_floor_ms=60_000)), join_node("a", slots=16))
+def silent_jobs(count: int, hung_floor_ms: int = 60_000) -> StateMachineCluster:
+    cluster = given(change_setting("timing", Timing(hung_floor_ms=hung_floor_ms)), join_node("a", slots=16))
     for n in range(3):
         cluster.apply_steps(add_work(f"ok{n}"), assign_work(f"ok{n}", "a"), start_job(f"ok{n}"))
         cluster.advance_time(10_000, beating=("a",)).apply_steps(complete_job(f"ok{n}"))
@@ -41,6 +41,16 @@ def test_jobs_that_hang_are_stopped_as_failures_of_their_own_class() -> None:
     assert [(s.job, s.error_class) for s in stops if isinstance(s, StopJob)] == [("w0.1", "hung"), ("w1.1", "hung")]
     cluster.apply_steps(*stops)
     assert stop_hung_jobs(cluster.state) == []
+
+
+def test_by_default_a_short_job_is_hung_after_15_minutes() -> None:
+    cluster = silent_jobs(1, Timing().hung_floor_ms)
+    cluster.advance_time(15 * 60_000 - 1, beating=("a",))
+    assert stop_hung_jobs(cluster.state) == []
+    cluster.advance_time(1, beating=("a",))
+    (stop,) = stop_hung_jobs(cluster.state)
+    assert isinstance(stop, StopJob)
+    assert (stop.job, stop.error_class) == ("w0.1", "hung")
 
 
 def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:

@@ -26,6 +26,7 @@ from statemachine.feature_levels import CHECKPOINT_REPLICATION, SUPPORTED_FEATUR
 from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
+from statemachine.settings import Timing
 from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import two_nodes
@@ -100,6 +101,17 @@ async def test_each_save_is_registered_once_also_by_a_restarted_agent(
         second, third = await save(cluster, directory, "2"), await save(cluster, directory, "3")
         assert kept(cluster) == [third, second]
         assert len(cluster.jobs_of("w")) == 1
+
+
+async def test_by_default_a_running_job_registers_its_checkpoint_after_5_minutes(tmp_path: Path) -> None:
+    async with run_agent_node(tmp_path, Timing()) as worker:
+        cluster = worker.cluster
+        await worker.start_program(WAIT)
+        (tmp_path / "checkpoints/w/step").write_text("1")
+        due_ms = cluster.state.now_ms + 5 * 60_000
+        await cluster.advance_until(lambda: cluster.state.now_ms >= due_ms)
+        await wait_until_async(lambda: kept(cluster))
+        assert cluster.work("w").status is WorkStatus.RUNNING
 
 
 @pytest.mark.parametrize(
