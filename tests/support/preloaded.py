@@ -14,6 +14,8 @@ from pathlib import Path
 MODULE = "ringrift_cluster"
 #: The modules that a node imports before it is ready.
 IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", "tests.support.extensions", __name__]
+#: `fleet restore` starts nodes about ten times in a row, and each start takes 20 seconds on a busy machine.
+COMMAND_TIMEOUT_S = 600
 
 
 class Preloaded:
@@ -59,7 +61,7 @@ def run_cli(*arguments: str, environment: Mapping[str, str] | None = None) -> su
         output, errors = Path(folder, "stdout"), Path(folder, "stderr")
         process = Preloaded(command, output, os.environ if environment is None else environment, errors)
         try:
-            code = process.wait(120)
+            code = process.wait(COMMAND_TIMEOUT_S)
         finally:
             process.kill()
         return subprocess.CompletedProcess(command, code, output.read_text(), errors.read_text())
