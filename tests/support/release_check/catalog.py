@@ -117,6 +117,7 @@ def build_release_plan(commit: str) -> Plan:
 #: The checks that run only when their code or their pinned software changes.
 SEPARATE_CHECKS = (
     *("test-openspiel", "test-gpu-variants", "simulate-sprt", "simulate-ratings"),  # These take too long.
+    "test-unattended",  # This check needs the whole machine for 90 minutes.
     *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
     *("test-machine", "test-containers", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
     *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),
