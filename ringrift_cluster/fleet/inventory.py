@@ -130,6 +130,7 @@ def build_fleet_view(state: State) -> Fleet:
                 state=_describe_machine_state(machine, peer),
                 release=peer.facts.release if peer else "",
                 votes=(peer.peer if peer else name) in voters,
+                disconnected=bool(peer and peer.disconnected and peer.status is PeerStatus.ALIVE and not peer.left),
             )
         )
     matched_nodes = {peer.peer for peer in nodes_by_machine.values()}

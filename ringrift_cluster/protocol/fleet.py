@@ -26,6 +26,8 @@ class MachineView(Struct, frozen=True):
     release: str
     #: Whether the node is a Raft voter.
     votes: bool
+    #: Whether the leader has lost its connection to a voter whose `state` is still `up`.
+    disconnected: bool = False
 
 
 class Fleet(Struct, frozen=True):

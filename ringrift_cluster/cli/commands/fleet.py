@@ -127,15 +127,18 @@ def list_machines(call: CliContext) -> None:
     call.emit(fetch_inventory(call, call.client), _format_fleet_status)
 
 
+def _format_node_state(row: MachineView) -> str:
+    state = "disconnected" if row.disconnected else row.state
+    return style_state(state if row.node_id in ("", row.name) else f"{state} as {row.node_id}")
+
+
 def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
     yield Table.from_objects(
         value.machines,
         "machine=name node release status=machine.status +role gpu=machine.gpu +address=machine.address note",
         {
             "note": lambda row: mark_verbatim(row.machine.note),
-            "node": lambda row: style_state(
-                row.state if row.node_id in ("", row.name) else f"{row.state} as {row.node_id}"
-            ),
+            "node": _format_node_state,
             "role": lambda row: "voter" if row.votes else row.machine.role,
         },
         empty="no machines are in the inventory",
@@ -151,8 +154,9 @@ def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
         )
     if missing := [row.name for row in value.machines if row.state == "no node"]:
         yield f"to install a missing node, run `ringrift-node fleet install {missing[0]}`"
-    up = sum(row.state.startswith("up") for row in value.machines)
-    drained = sum(row.state == "up, drained" for row in value.machines)
+    states = [row.state for row in value.machines if not row.disconnected]
+    up = sum(state.startswith("up") for state in states)
+    drained = states.count("up, drained")
     yield f"{up} of {format_count(len(value.machines), 'machine')} up" + (
         f", {drained} of them drained" if drained else ""
     )

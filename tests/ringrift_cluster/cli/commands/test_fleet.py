@@ -26,7 +26,7 @@ from ringrift_cluster.extensions.ssh_fleet.update import MachineUpdateResult, Up
 from ringrift_cluster.extensions.ssh_fleet.workflows.update import format_update_outcome
 from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
-from statemachine.commands.peers import JoinPeer
+from statemachine.commands.peers import JoinPeer, ReportPeerConnection
 from statemachine.feature_levels import MACHINE_DETAILS, RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rental, Rentals
 from statemachine.settings.autoscaling import MachineReport, MachineSize, MachineTypeRecord
@@ -270,3 +270,13 @@ def test_a_file_that_would_keep_a_node_from_starting_is_refused_before_it_is_sen
     file.write_text(content)
     with raises_with(ValueError, said):
         read_setting_files([f"{setting}={file}"], "gpu-1")
+
+
+def test_a_disconnected_voter_is_not_listed_as_up(voter: FakeVoter, cli: Any) -> None:
+    voter.commit_commands(change_setting("machine/gpu-1", Machine()))
+    assert "disconnected" not in cli("fleet", "list")
+    voter.commit_commands(ReportPeerConnection("gpu-1", 1, disconnected=True))
+    assert mentions(cli("fleet", "list"), "disconnected 0")
+    (row,) = json.loads(cli("fleet", "list", "--json"))["machines"]
+    # Released command lines rely on `up` when they refuse to give a running voter's name to another machine.
+    assert (row["state"], row["disconnected"]) == ("up", True)
