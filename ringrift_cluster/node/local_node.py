@@ -83,7 +83,8 @@ def find_local_voter(settings: Settings) -> Member:
     elif settings.port not in (None, stored_voter.port):
         raise SettingsError(
             f"The local cluster in {settings.data_dir} uses port {stored_voter.port}, not {settings.port}, and cannot"
-            " change its address. Free that port, or start another cluster with a new --data-dir."
+            f" change its address. Use port {stored_voter.port} (RINGRIFT_PORT), and free it if necessary, or choose"
+            " another data directory (RINGRIFT_DATA_DIR)."
         )
     return stored_voter or new_voter
 

@@ -147,7 +147,7 @@ class Command(click.Command):
             from ringrift_cluster.cli.core.id_prefixes import expand_shortened_argument
 
             for declaration in getattr(parameter.annotation, "__metadata__", ()):
-                if declaration.ids or declaration.names:
+                if (declaration.ids or declaration.names) and not declaration.is_local_file(value):
                     client = arguments["call"].client
                     arguments[name] = expand_shortened_argument(client, value, declaration.ids, declaration.names)
 
@@ -156,6 +156,8 @@ class Command(click.Command):
             declarations = getattr(parameter.annotation, "__metadata__", ())
             is_config = any(declaration.names == "config" for declaration in declarations)
             if is_config and "call" in arguments and arguments[name] and isinstance(arguments[name], str):
+                if any(declaration.is_local_file(arguments[name]) for declaration in declarations):
+                    continue
                 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
 
                 is_option = any(isinstance(declaration, Option) for declaration in declarations)

@@ -37,7 +37,8 @@ class Argument:
     """Metadata of a positional argument that its type annotation cannot express.
 
     `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
-    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. Other keyword arguments go to click.
+    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `is_local_file` recognizes a value
+    that names a file instead of a resource, which is not looked up in the cluster. Other keyword arguments go to click.
     """
 
     click_class: Callable[..., click.Parameter] = click.Argument
@@ -50,10 +51,12 @@ class Argument:
         parser: Callable[[str], Any] | None = None,
         names: str = "",
         ids: str = "",
+        is_local_file: Callable[[str], bool] = lambda value: False,
         **more: Any,
     ) -> None:
         self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
         self.ids, self.names = ids, names
+        self.is_local_file = is_local_file
         if names:
             more["shell_complete"] = partial(_complete_resource_name, names)
 

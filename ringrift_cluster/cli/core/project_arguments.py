@@ -45,7 +45,7 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
     An option then gets only a warning, because a filter or a work item may name a config that has no settings.
     """
     if text.endswith(MODEL_FILE_SUFFIXES):
-        return text  # `models export` needs no cluster for a file.
+        return text  # A model file does not stand for the project that contains it.
     try:
         # The command itself reports a cluster that is unavailable, after it has checked its other arguments.
         with call.client.session.without_retries():

@@ -19,6 +19,7 @@ from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.core.project_arguments import MODEL_FILE_SUFFIXES
 from ringrift_cluster.client import Client, Unauthorized
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.extensions.learner.record_converter import download_game_module, find_learned_game
@@ -39,11 +40,22 @@ class ExportedModel(msgspec.Struct, frozen=True):
     description: str
 
 
+def _is_model_file(word: str) -> bool:
+    """A directory, a manifest or a game's module can instead stand for the config of its project."""
+    if word.endswith(MODEL_FILE_SUFFIXES):
+        return True
+    return _is_path(word) and not word.endswith((".toml", ".py")) and Path(word).expanduser().is_file()
+
+
 def export_model(
     call: LocalRunContext,
     config: Annotated[
         str,
-        Argument(help="The config, if the cluster has several, or a downloaded file such as best.pt.", names="config"),
+        Argument(
+            help="The config, if the cluster has several, or a downloaded file such as best.pt.",
+            names="config",
+            is_local_file=_is_model_file,
+        ),
     ] = "",
     model: Annotated[
         str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")

@@ -84,6 +84,11 @@ def test_the_data_directory_of_a_single_voter_provides_its_id_and_ports(tmp_path
         load(tmp_path, port=9100)
 
 
+def test_a_restored_directory_without_an_id_file_is_a_local_node(tmp_path: Path) -> None:
+    recovery._write_new_cluster_files(DataDir(tmp_path), LOCAL_VOTER, league("m0").machine, 1, "old", "a restore")
+    assert load(tmp_path).node_id == LOCAL_VOTER.node
+
+
 @pytest.mark.parametrize("url", ["http://a.example:9000", "https://127.0.0.1:9000"])
 def test_a_voter_that_other_machines_use_is_no_local_node(tmp_path: Path, url: str) -> None:
     create_voter_files(tmp_path, replace(LOCAL_VOTER, url=url))

@@ -66,6 +66,8 @@ class ForeignNodeError(Exception):
     """Another user's program listens on the port of the local node."""
 
     def __init__(self, node: Member, *, has_stored_port: bool) -> None:
+        self.node = node
+        self.has_stored_port = has_stored_port
         own_advice = "to train on your own node, set RINGRIFT_PORT to a free port, such as 8780"
         if has_stored_port:
             own_advice = (
@@ -142,8 +144,7 @@ def reach_local_run(call: CliContext) -> Iterator[str]:
     """Yield the address of this user's local run, whose stopped node runs for the block. Default: `call.api`."""
     cluster: str | LocalNodePlan = call.api
     if not is_cluster_configured(call):
-        with suppress(SettingsError, ForeignNodeError):
-            cluster = _find_local_cluster(load_node_settings({}))
+        cluster = _find_local_run_or_warn(call.api)
     if isinstance(cluster, str):
         yield cluster
     elif cluster.is_new or _is_default_node_meant():
@@ -151,6 +152,22 @@ def reach_local_run(call: CliContext) -> Iterator[str]:
     else:
         with treat_termination_as_interrupt(), run_local_node(cluster):
             yield cluster.url
+
+
+def _find_local_run_or_warn(default_api: str) -> str | LocalNodePlan:
+    """Fall back to the default address, which these commands have always used, if the local run is unusable."""
+    try:
+        return _find_local_cluster(load_node_settings({}))
+    except OtherClusterError:
+        return default_api  # This machine has no local run.
+    except ForeignNodeError as error:
+        if error.node == DEFAULT_NODE and not error.has_stored_port:
+            return default_api  # A shared node, such as that of a system service.
+        problem = f"The server at {error.node.url} belongs to another user. Free that port, or pass --api."
+    except SettingsError as error:
+        problem = str(error)
+    print_warnings(f"this command connects to {default_api}, because it cannot use your local run. {problem}")
+    return default_api
 
 
 def _is_default_node_meant() -> bool:

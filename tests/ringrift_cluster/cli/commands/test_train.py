@@ -31,8 +31,9 @@ from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.config.members import parse_member, store_node_id
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
-from ringrift_cluster.extensions.learner import create_config
+from ringrift_cluster.extensions.learner import create_config, export_model
 from ringrift_cluster.monitoring.alerts.failing_selfplay import FAILING_SELFPLAY
+from ringrift_cluster.node import local_node
 from ringrift_cluster.projects import wizard
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.commands.work import AddWork, PlaceWork
@@ -394,3 +395,51 @@ def test_an_ignored_signal_stays_ignored(number: signal.Signals) -> None:
             assert not is_interrupted()
     finally:
         signal.signal(number, previous_handler)
+
+
+@pytest.mark.parametrize("name", ["./x.bin", "x.bin", "./weights", "My model.pt"])
+def test_the_export_of_a_file_does_not_look_for_the_local_run(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(cluster, "reach_local_run", lambda call: pytest.fail("the command looked for a cluster"))
+    monkeypatch.setattr(export_model, "_convert_model", lambda source, name, target, variables: str(target.touch()))
+    Path(name).touch()
+    assert runner.invoke(app, ["models", "export", name, "--out", "out.onnx"]).exit_code == 0
+    assert Path("out.onnx").exists()
+
+
+@pytest.mark.parametrize("is_foreign", [False, True], ids=["other port", "other user"])
+def test_a_model_command_warns_if_it_cannot_use_the_local_run(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_foreign: bool
+) -> None:
+    monkeypatch.setattr(local_node, "_read_only_voter", lambda data_dir, new_voter: parse_member("127.0.0.1:18780"))
+    monkeypatch.setattr(cluster, "is_cluster_configured", lambda call: False)
+    monkeypatch.setattr(cluster, "_is_listening", lambda node: is_foreign)
+    monkeypatch.setattr(cluster, "is_port_of_this_user", lambda port: False)
+    monkeypatch.setenv("RINGRIFT_PORT", "18780" if is_foreign else "18790")
+    call = context.CliContext()
+    with cluster.reach_local_run(call) as api:
+        assert api == call.api
+    warning = capsys.readouterr().err
+    assert "18780" in warning
+    assert call.api in warning
+
+
+@pytest.mark.parametrize("variables", [{}, {"RINGRIFT_P2P_VOTERS": "10.0.0.1"}], ids=["no run", "fleet"])
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_a_model_command_uses_the_default_address_silently_without_a_local_run(
+    data_dir: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    variables: dict[str, str],
+    is_foreign: bool,
+) -> None:
+    monkeypatch.setattr(cluster, "is_cluster_configured", lambda call: False)
+    monkeypatch.setattr(cluster, "_is_listening", lambda node: is_foreign)
+    monkeypatch.setattr(cluster, "is_port_of_this_user", lambda port: False)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    call = context.CliContext()
+    with cluster.reach_local_run(call) as api:
+        assert api == call.api
+    assert not capsys.readouterr().err
