@@ -25,7 +25,7 @@ from executors.results.exit_status import TERMINATED
 from executors.results.incomplete_outputs import describe_damaged_file, describe_killed_writer
 from executors.results.outcome import Failure, Success
 from executors.results.output_files import add_files_to_result, describe_linked_output
-from executors.results.pipe_errors import add_pipe_advice
+from executors.results.pipe_errors import add_pipe_advice, add_pipe_hint_to_command
 from executors.results.result_format import NoUsableResult, ResultFile
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
@@ -122,6 +122,8 @@ def determine_command_outcome(
         return replace(failure, exit_code=EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE)
     if ended is not None and ended.cause == "lease":
         return replace(failure, error_class="lost")  # The exit code is a response to the stop, not the command's own.
+    if ended is not None and ended.had_pipes and work.command:
+        failure = add_pipe_hint_to_command(failure, folder, work.command.argv)
     return replace(failure, recurring_class="")
 
 

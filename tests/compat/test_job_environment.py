@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.interactive import trial
+from ringrift_cluster.diagnostics.error_lines import summarize_error
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.agents import run_agent_node
 from tests.support.waiting import wait_until_async
@@ -109,7 +110,9 @@ def test_a_reopened_stream_keeps_the_earlier_output(tmp_path: Path) -> None:
 @pytest.mark.parametrize("call", ["os.fsync(1)", "os.fdatasync(2)", "sys.stdout.tell()", "open('/dev/stdout', 'a+')"])
 def test_a_file_operation_fails_with_the_option_that_repairs_it(tmp_path: Path, call: str) -> None:
     argv = ("{python}", "-c", f"import os, sys; print('5 games'); {call}")
-    assert "stdio" in run_program(tmp_path / "default", *argv, summary=SUMMARY).error
+    summary = summarize_error(run_program(tmp_path / "default", *argv, summary=SUMMARY).error)
+    assert "stdio" in summary
+    assert "Error" in summary or "UnsupportedOperation" in summary
     assert run_program(tmp_path / "files", *argv, summary=SUMMARY, stdio="files").counts == {"games": 5}
 
 
@@ -129,4 +132,4 @@ def test_nodejs_keeps_its_result_at_an_immediate_exit(tmp_path: Path, size_bytes
 
 @requires_nodejs
 def test_a_missing_result_of_nodejs_names_the_option(tmp_path: Path) -> None:
-    assert "stdio" in run_program(tmp_path, "node", "-e", "process.exit(0)", summary=SUMMARY).error
+    assert "stdio" in summarize_error(run_program(tmp_path, "node", "-e", "process.exit(0)", summary=SUMMARY).error)

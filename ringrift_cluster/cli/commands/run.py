@@ -268,6 +268,14 @@ def _has_program_exited(status: CommandStatus) -> bool:
     return status.exit_code is not None or status.error_class == "timeout"
 
 
+def _has_pipe_hint(error: str) -> bool:
+    if not error:
+        return False
+    from executors.results.pipe_errors import COMMAND_HINT  # A successful command need not load this module.
+
+    return COMMAND_HINT in error
+
+
 def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
     """Explain an outcome that the command's own output does not explain, and return the exit code."""
     work_id, cause = status.work_id, status.error.partition("\n")[0]
@@ -279,7 +287,7 @@ def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
             )
             return EXIT_NOT_RUN
         # A program that was killed or could not be started has had no chance to print the cause.
-        if status.exit_code > EXIT_NOT_RUN:
+        if status.exit_code > EXIT_NOT_RUN or _has_pipe_hint(status.error):
             _print_notice(f"{work_id}: {cause}")
         return status.exit_code
     if status.error_class == "timeout":

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from executors.process import shim_client
+from executors.results.pipe_errors import COMMAND_HINT
 from statemachine.commands import Command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportJob
@@ -98,3 +99,11 @@ def test_exit_code_0_completes_one_off_work_only_when_every_node_agrees(tmp_path
             assert node.cluster.work("after").status == "completed"
 
     run_async_test(check)
+
+
+async def test_a_command_that_syncs_its_output_gets_a_hint(tmp_path: Path):
+    async with run_agent_node(tmp_path) as node:
+        await run_command(node, "sync", sys.executable, "-S", "-c", "import os; os.fsync(1)")
+        await run_command(node, "other", "sh", "-c", "echo Invalid argument >&2; exit 1")
+        assert COMMAND_HINT in node.cluster.work("sync").reason.partition("\n")[0]
+        assert COMMAND_HINT not in node.cluster.work("other").reason

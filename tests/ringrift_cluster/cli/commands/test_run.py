@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from executors.results.pipe_errors import COMMAND_HINT
 from ringrift_cluster.api.code_selection import UnknownWorkItemError, explain_why_command_needs_admin
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import run, run_output
@@ -40,7 +41,7 @@ def act_after_submission(monkeypatch: pytest.MonkeyPatch, act: Callable[[], obje
     monkeypatch.setattr(run, "_follow_command", act_and_follow)
 
 
-def execute(voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int) -> None:
+def execute(voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int, error: str = "it failed") -> None:
     """Do what an agent does for the command `r`."""
     voter.commit_commands(PlaceWork("r", "gpu-1", 1))
     job = voter.machine.state.jobs["r.1"]
@@ -50,7 +51,7 @@ def execute(voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int) 
         (folder / name).write_bytes(content)
     report: Command = CompleteJob(job.job, job.fence)
     if error_class:
-        report = FailJob(job.job, job.fence, error_class, "the program exited with code", exit_code)
+        report = FailJob(job.job, job.fence, error_class, error, exit_code)
     voter.commit_commands(ReportJob(job.job, job.fence, "running"), report)
 
 
@@ -72,6 +73,13 @@ def test_both_streams_and_the_exit_code_arrive(
     command = voter.machine.state.work["r"].command
     assert command
     assert command.argv == ("prog", "--json", "{x}")
+
+
+def test_the_hint_about_pipes_is_printed(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, "user", 1, f"it failed ({COMMAND_HINT})"))
+    result = invoke(url, "--", "prog")
+    assert result.exit_code == 1
+    assert COMMAND_HINT.encode() in result.stderr_bytes
 
 
 def test_the_output_resumes_after_a_lost_connection(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
