@@ -62,6 +62,12 @@ def _is_at_newest_level(node: NodeProcess, node_count: int) -> bool:
     return bool(status["ready"] and len(peers) == node_count and status["feature_level"] == supported_level)
 
 
+def _has_all_node_tokens(cluster: TestCluster) -> bool:
+    """Each node registers its token in the background, possibly after it has joined."""
+    tokens = cluster.nodes["v1"].get("/state/dump?table=tokens")["tables"]["tokens"]
+    return all(f"node:{name}" in tokens for name in cluster.nodes)
+
+
 @contextmanager
 def run_cluster(
     tree: Path, directory: Path, voters: int = 1, followers: int = 0, cpu_slots: int = 0, tokens: int = 0
@@ -80,6 +86,8 @@ def run_cluster(
             node.start()
         for node in cluster.nodes.values():
             wait_until(partial(_is_at_newest_level, node, len(cluster.nodes)), f"{node.name} to be ready", 90.0)
+        if tokens:
+            wait_until(partial(_has_all_node_tokens, cluster), "the tokens of the nodes", 90.0)
         yield cluster
     finally:
         cluster.stop()
