@@ -103,6 +103,13 @@ async def _add_voter_as_leader(call: RequestContext, body: VoterChange) -> Voter
         raise Problem("change_refused", f"{body.node_id} is {peer.status}, not alive; start it first")
     await record_audit_event(call, "voters.add", body.node_id)
     learner = await ask_node_to_start_raft_learner(call, body.node_id, peer.address)
+    for other in (await replica.read(lambda state: state.voters.voters)).value:
+        if other.node != body.node_id and (other.raft, other.url) == (learner.raft, learner.url):
+            raise Problem(
+                "change_refused",
+                f"the leader reaches voter {other.node} instead of {body.node_id} at {peer.address}; restart "
+                f"{body.node_id} with --bind and --advertise set to an address that the voters can reach",
+            )
     voter = VoterInfo(body.node_id, learner.raft, learner.url, learner.log_id)
     return _build_voter_change_response(
         await replica.add_voter(voter, request=_get_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Tests of listing the voters when there is no leader."""
+"""Tests of listing the voters when there is no leader, and of adding a voter."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ import pytest
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.commands.voters import format_duration, format_voter_list
 from ringrift_cluster.cli.render.output import emit
-from ringrift_cluster.protocol.voters import VoterList, VoterRow
+from ringrift_cluster.protocol.voters import Learner, VoterList, VoterRow
+from statemachine.commands.cluster import ConfigureVoters
+from statemachine.commands.peers import JoinPeer
 from statemachine.replica import NEVER_MS, ReplicaStatus
+from statemachine.types import PeerFacts, VoterInfo
 from tests.support.memory_replica import MemoryReplica
 
 URLS = {"a": "http://10.0.0.1:8770", "b": "http://10.0.0.2:8770", "c": "http://10.0.0.3:8770"}
@@ -100,3 +103,15 @@ def test_the_list_on_a_terminal_says_that_there_is_no_leader(capsys: pytest.Capt
     assert "list-note" in said
     assert "3" in said
     assert format_duration(0) not in said, "a silent voter has no time of its last response"
+
+
+async def test_adding_a_follower_whose_address_leads_to_a_voter_names_that_address(
+    client: httpx.AsyncClient, services: Services, replica: MemoryReplica
+) -> None:
+    leader, loopback = VoterInfo("a", "10.0.0.1:8771", URLS["a"]), "http://127.0.0.1:18770"
+    replica.commit_commands(ConfigureVoters((leader,)), JoinPeer("f1", 1, "boot", "follower", loopback, PeerFacts()))
+    body = msgspec.json.encode(Learner(leader.raft, leader.url, "log"))
+    services.links.http = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(200, content=body)))
+    problem = (await client.post("/admin/voters/add", json={"node_id": "f1"})).json()
+    assert problem["code"] == "change_refused"
+    assert loopback in problem["detail"]
