@@ -82,8 +82,23 @@ def run_install_command(
             f"kept the installed release on {', '.join(names_with_other_release)}; to deploy {wheel.release}, the"
             " release of this command, run `ringrift-node fleet update --restart`"
         )
-    if len(installed) < len(targets):
+    if failed_targets := [target for target in targets if target.name not in installed]:
+        runner.reporter.report_notice(_describe_next_steps(failed_targets))
         raise Exit(EXIT_REFUSED)
+
+
+def _describe_next_steps(failed_targets: list[NamedMachine]) -> str:
+    names = ", ".join(target.name for target in failed_targets)
+    advice = f"the installation has not finished on {names}. Fix the errors above and run this command again"
+    # An entry would bind the name to the host key of a machine that the operator may give up.
+    unrecorded_target = next((target for target in failed_targets if not target.version), None)
+    if unrecorded_target is None:
+        return advice
+    argument = unrecorded_target.format_as_argument()
+    return (
+        f"{advice}; a new machine enters the inventory only when this command finds its node ready. A node that was"
+        f" started keeps trying to join; to stop it, run `ringrift-node fleet stop {argument}`"
+    )
 
 
 def _fetch_inventory_and_voters(call: CliContext, client: Client, hosts: list[str]) -> tuple[Fleet, tuple[str, ...]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import asyncssh
 import pytest
@@ -13,6 +14,7 @@ from click.testing import CliRunner
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.defaults import SavedClusterDirectory
+from ringrift_cluster.extensions.ssh_fleet import install
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
 from ringrift_cluster.fleet.certificate_files import create_ca_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
@@ -199,6 +201,18 @@ def test_the_key_of_a_new_machine_is_kept_until_the_inventory_has_it(fleet: Rein
     fleet.run_command("install", machine)
     fleet.run_command("remove", "gpu-3")
     fleet.run_command("install", machine, code=1)
+
+
+def test_a_node_that_is_not_ready_is_recorded_by_the_repeated_installation(
+    fleet: ReinstalledFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = "gpu-3=me@127.0.0.1"
+    with monkeypatch.context() as patch:
+        patch.setattr(install, "wait_until_node_ready", AsyncMock(side_effect=MachineFailed("not ready")))
+        assert f"fleet stop {machine}" in fleet.run_command("install", machine, "--accept-new", code=1)
+    assert "gpu-3" not in fleet.read_recorded_keys()
+    fleet.run_command("install", machine)
+    assert fleet.read_recorded_keys()["gpu-3"] == NEW_KEY
 
 
 def test_create_refuses_to_forget_the_key_of_an_installed_voter(fleet: ReinstalledFleet) -> None:
