@@ -170,6 +170,8 @@ class Agent:
                 self.heartbeat.not_ready_code = refusal_code
             self.heartbeat.gpu_sharing = self.gpu_monitor.gpu_sharing
             self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
+            if not await self._list_dirs_of_unreported_jobs():
+                self._adopted.set()  # Without jobs, a stop need not wait for the check for clones.
             await run_until_first_done(guard_against_cloned_data_directory(self.resources), self._halt.wait())
             if self._halt.is_set():
                 return
@@ -265,12 +267,16 @@ class Agent:
 
     async def _kill_leftover_processes(self) -> None:
         """Kill processes left by earlier agents. Call this after joining, so that a rejected agent kills nothing."""
+        active_dirs = await self._list_dirs_of_unreported_jobs()
+        await self.resources.driver.claim_machine(self.heartbeat.incarnation, active_dirs)
+
+    async def _list_dirs_of_unreported_jobs(self) -> list[Path]:
+        """Return the directories of the recorded jobs of this boot whose results the cluster lacks."""
         records = await self.resources.run_in_disk_pool(self.resources.state_db.list_job_records)
         boot_id = self.resources.boot_id
-        active_dirs = [
+        return [
             Path(record.folder) for record in records if not record.is_reported and record.process.boot_id == boot_id
         ]
-        await self.resources.driver.claim_machine(self.heartbeat.incarnation, active_dirs)
 
     # --- Reconciliation ---
 

@@ -27,11 +27,17 @@ class AgentRefused(Exception):  # noqa: N818
     """The cluster rejected this process under its node ID. The message explains what to do."""
 
 
-async def wait_until_node_id_is_free(resources: NodeResources) -> None:
-    """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat."""
+async def wait_until_node_id_is_free(resources: NodeResources, *, exempt_only_voter: bool = False) -> None:
+    """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat.
+
+    The only voter of a cluster cannot detect its original by waiting, because the original writes its heartbeats to
+    its own copy of the Raft log. With `exempt_only_voter`, such a voter does not wait.
+    """
 
     def read_peer_and_heartbeat_interval(state: State) -> tuple[Peer | None, int]:
-        return state.peers.get(resources.peer), state.timing.heartbeat_ms
+        voter_ids = [voter.node for voter in state.voters.voters]
+        is_exempt = exempt_only_voter and resources.identity.role == "voter" and voter_ids == [resources.peer]
+        return None if is_exempt else state.peers.get(resources.peer), state.timing.heartbeat_ms
 
     first_heartbeat_ms = None
     while True:
@@ -75,11 +81,11 @@ async def guard_against_cloned_data_directory(resources: NodeResources) -> None:
         log.warning(
             "event=data_dir_copied data_dir=%s detail=%s",
             resources.data_dir,
-            "the data directory was copied or moved, so this node starts no jobs until the cluster has missed the "
+            "the data directory was copied or moved, so this node may start no jobs until the cluster has missed the "
             "original node's heartbeats for timing.suspect_after_ms; keep the original node stopped",
         )
     if recorded or resources.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
-        await wait_until_node_id_is_free(resources)
+        await wait_until_node_id_is_free(resources, exempt_only_voter=True)
     await resources.run_in_disk_pool(record.write_bytes, actual)
 
 

@@ -17,6 +17,7 @@ from functools import partial
 from executors.agent.artifacts.durable_copies import upload_to_durable_node
 from executors.agent.artifacts.service import StorageService
 from executors.agent.artifacts.ssh_host_storage import SshHostStorage
+from executors.agent.concurrency import run_until_first_done
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender
 from executors.agent.reconcile import JobStartLimiter
 from executors.agent.resources import NodeResources
@@ -37,6 +38,8 @@ log = logging.getLogger(__name__)
 FINAL_NOTICE_TIMEOUT_S = 2.0
 #: Time that a stopping node waits for the cluster to acknowledge that it accepts no new jobs, or that it has left.
 ACK_TIMEOUT_S = 2.0
+#: Time that a stopping node waits for an election, so that it can report the results of its stopped jobs.
+LEADER_WAIT_S = 5.0
 #: Time limit for copying artifacts to other nodes when the machine is being preempted.
 EVACUATION_TIMEOUT_S = 30.0
 #: The fractions of a handover's time by which its steps must be complete.
@@ -149,9 +152,14 @@ class NodeShutdownCoordinator:
         resources, runners = self._resources, self._runners
         work_ids = {runner.job.work for runner in runners.values()}
         is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
-        runners.stop_all_jobs("the node is stopping")
+        if not self._heartbeat.joined and not runners.tasks:
+            return  # The node may be a clone, which must not act under its ID.
+        runners.stop_all_jobs(self._runtime.preemption_notice or "the node is stopping")
         grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
-        await self._wait_for_jobs_to_end(grace_s + resources.options.margin_s + 5.0)
+        await run_until_first_done(
+            self._wait_for_jobs_to_end(grace_s + resources.options.margin_s + 5.0),
+            self._wait_until_reports_lack_a_leader(),
+        )
         if self._runtime.preemption_notice or self._saved_while_leaving:
             await asyncio.gather(
                 self._storage.replicate_now_and_wait(EVACUATION_TIMEOUT_S), self._upload_files_of_items(work_ids)
@@ -204,6 +212,21 @@ class NodeShutdownCoordinator:
             with contextlib.suppress(TimeoutError):
                 async with self._resources.clock.timeout(within_s):
                     await asyncio.wait(self._runners.tasks.values())
+
+    async def _wait_until_reports_lack_a_leader(self) -> None:
+        """Return once all programs have exited and no leader has been known for `LEADER_WAIT_S`.
+
+        The next process of the node reports the results. A machine that is about to stop may have no next process.
+        """
+        clock = self._resources.clock
+        deadline_s = clock.monotonic_s() + LEADER_WAIT_S
+        while True:
+            if self._resources.replica.status().leader_id is not None or self._runtime.preemption_notice:
+                deadline_s = clock.monotonic_s() + LEADER_WAIT_S
+            has_live_program = any(runner.is_alive for runner in self._runners.values())
+            if not has_live_program and clock.monotonic_s() >= deadline_s:
+                return
+            await asyncio.sleep(RETRY_S)
 
     async def _refuse_new_jobs(self, within_s: float) -> bool:
         """Report the node as not ready, so that requeued items do not return. Return whether the cluster confirmed."""

@@ -214,6 +214,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             ):
                 runner.release_to_cluster(reason)
             elif runner.phase is LocalJobPhase.RUNNING:
+                runner.stop_requests.node_stop_reason = reason
                 runner.stop("asked")
             if self.runtime.preemption_notice and (left_s := self.resources.options.notice.left_s) is not None:
                 # Reserve half of the remaining time for sending the checkpoint to another node.

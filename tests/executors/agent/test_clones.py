@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -11,11 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.clones import AgentRefused
+from executors.agent.departure import ACK_TIMEOUT_S
+from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import JoinPeer
 from statemachine.replica import Consistency, NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.state import State
-from statemachine.types import PeerFacts
+from statemachine.types import PeerFacts, VoterInfo
 from tests.executors.agents import QUICK, WAIT, AgentNode, run_agent_node
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
@@ -74,3 +77,38 @@ async def test_a_rebooted_node_joins_once_its_old_process_is_silent(
     await rebooted.wait_until_joined()
     assert cluster.state.peers["n1"].incarnation == rebooted.agent.status().incarnation > 1
     await rebooted.agent.stop()
+
+
+async def start_moved_node(folder: Path, role: str, *voter_ids: str) -> AgentNode:
+    """Stop the node `n1`, and start it from a moved data directory while the cluster still lists it as alive."""
+    async with run_agent_node(folder / "original", role=role) as original:
+        voters = tuple(VoterInfo(name, f"{name}:2", f"http://{name}:1") for name in voter_ids)
+        original.cluster.apply_commands(ConfigureVoters(voters))
+        await original.agent.stop()
+    shutil.copytree(folder / "original", folder / "moved")
+    return AgentNode(original.cluster, folder / "moved", role=role)
+
+
+async def test_the_only_voter_joins_at_once_from_a_moved_directory(tmp_path: Path) -> None:
+    moved = await start_moved_node(tmp_path, "voter", "n1")
+    await moved.wait_until_joined()
+    assert moved.cluster.state.peers["n1"].incarnation == moved.agent.status().incarnation
+    await moved.agent.stop()
+
+
+@pytest.mark.parametrize(("role", "voter_ids"), [("voter", ("n1", "n2", "n3")), ("follower", ("n1",))])
+async def test_any_other_moved_node_waits_but_can_be_stopped(
+    tmp_path: Path, role: str, voter_ids: tuple[str, ...], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    moved = await start_moved_node(tmp_path, role, *voter_ids)
+    cluster = moved.cluster
+    await wait_until_async(lambda: "event=join_waits" in caplog.text)
+    command_count = len(cluster.commands)
+    moved.agent.departure.set_final_notice("shutdown")
+    stop = asyncio.create_task(moved.agent.stop(stop_jobs=True, leave=True))
+    await wait_until_async(lambda: cluster.clock.has_timer(ACK_TIMEOUT_S))
+    cluster.advance_clock(ACK_TIMEOUT_S)
+    await wait_until_async(stop.done)
+    assert not moved.agent.status().joined
+    assert len(cluster.commands) == command_count

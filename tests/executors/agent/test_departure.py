@@ -1,4 +1,4 @@
-"""An ephemeral node's agent does not give up the only copy of a result or a file."""
+"""A departing agent says why it stops its jobs, and does not give up the only copy of a result or a file."""
 
 from __future__ import annotations
 
@@ -13,12 +13,20 @@ from typing import Any
 import pytest
 
 from executors.agent.artifacts import output_uploads
-from executors.agent.departure import HANDOVER_COMPLETE, HANDOVER_INCOMPLETE, UPLOADS_BY
+from executors.agent.departure import ACK_TIMEOUT_S, HANDOVER_COMPLETE, HANDOVER_INCOMPLETE, LEADER_WAIT_S, UPLOADS_BY
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, ReadResult
-from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_async_test
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.executors.agents import (
+    GAMES,
+    OPTIONS,
+    UNTIL_GO,
+    AgentNode,
+    build_python_template,
+    run_agent_node,
+    run_async_test,
+)
+from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -82,3 +90,33 @@ def test_a_handover_does_not_trust_a_lagging_replica(
             assert cluster.state.peers["n1"].left == (HANDOVER_INCOMPLETE if has_last_copy else HANDOVER_COMPLETE)
 
     run_async_test(test)
+
+
+@pytest.mark.parametrize("notice", ["the machine is shutting down", "the provider reclaims the machine"])
+async def test_the_event_of_a_stopped_job_names_the_notice(tmp_path: Path, notice: str) -> None:
+    async with run_agent_node(tmp_path) as node:
+        await node.start_program(UNTIL_GO)
+        node.agent.departure.set_final_notice(notice)
+        await node.agent.stop(stop_jobs=True)
+        (event,) = [event for event in node.cluster.state.events.values() if event.kind == "WorkReturned"]
+        assert notice in event.detail["reason"]
+        assert event.detail["error_class"] == "stopped"
+
+
+async def test_a_node_without_a_leader_leaves_its_report_to_its_next_process(tmp_path: Path) -> None:
+    async with run_agent_node(tmp_path, timing=PATIENT) as node:
+        cluster = node.cluster
+        job = await node.start_program(UNTIL_GO, grace_ms=60_000)
+        cluster.is_disconnected = True
+        cluster.override_status(leader_id=None)
+        stop = asyncio.create_task(node.agent.stop(stop_jobs=True))
+        await wait_until_async(lambda: cluster.clock.has_timer(ACK_TIMEOUT_S))
+        cluster.advance_clock(ACK_TIMEOUT_S)
+        await wait_until_async(lambda: node.agent.status().reporting)
+        assert not stop.done()
+        cluster.advance_clock(LEADER_WAIT_S)
+        await wait_until_async(stop.done)
+
+        cluster.is_disconnected = False
+        await node.restart_agent()
+        await wait_until_async(lambda: cluster.state.jobs[job.job].error_class == "stopped")

@@ -62,6 +62,9 @@ async def set_job_outcome(runner: JobContext, outcome: JobOutcome) -> None:
         verdict = await runner.resources.run_in_disk_pool(determine_job_success_or_failure, runner)
         if isinstance(verdict, Failure):
             failure = await runner.resources.run_in_disk_pool(add_linked_inputs_advice, verdict, runner.folder.path)
+            if runner.stop_requests.node_stop_reason and failure.error_class in ("stopped", "preempted"):
+                # Events show only the start of an error.
+                failure = replace(failure, error=f"{runner.stop_requests.node_stop_reason}; {failure.error}")
             outcome.record_failure(failure)
         else:
             outcome.success = verdict

@@ -20,6 +20,8 @@ class JobStopRequests:
         #: The reason why the job process was asked to stop, and the deadline for stopping.
         self.stop_cause = ""
         self.stop_by_s = 0.0
+        #: Why the node itself has stopped the job process, such as a shutdown of its machine. Empty otherwise.
+        self.node_stop_reason = ""
         #: Whether the job is no longer assigned to this node. If so, nothing more is reported or published.
         self.disowned = False
         #: The reason why the job is being released back to the cluster before its process starts.
