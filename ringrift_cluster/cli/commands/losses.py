@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import csv
-import io
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated
@@ -23,6 +21,7 @@ from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_conf
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
+from ringrift_cluster.cli.render.csv_table import format_csv
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -68,11 +67,11 @@ def show_training_losses(
         )
     if out:
         try:
-            out.expanduser().write_text(_build_loss_csv(call.client, jobs), encoding="utf-8")
+            out.expanduser().write_text(format_csv(_fetch_loss_rows(call.client, jobs)), encoding="utf-8")
         except OSError as error:
             raise fail(f"{out} cannot be written: {error.strerror}; choose another file.", EXIT_USAGE) from error
     elif as_csv:
-        click.echo(_build_loss_csv(call.client, jobs), nl=False)
+        click.echo(format_csv(_fetch_loss_rows(call.client, jobs)), nl=False)
     else:
         call.emit(
             [_fetch_training_losses(call.client, job, tensorboard) for job in jobs],
@@ -80,11 +79,9 @@ def show_training_losses(
         )
 
 
-def _build_loss_csv(client: Client, jobs: list[Job]) -> str:
-    """Return the loss curves as CSV, oldest run first. A run that cannot be read is reported on stderr."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(["run", "job", "loss", "step", "seconds", "value"])
+def _fetch_loss_rows(client: Client, jobs: list[Job]) -> Iterator[list[str | float]]:
+    """Yield a header and each point, oldest run first. A run that cannot be read is reported on stderr."""
+    yield ["run", "job", "loss", "step", "seconds", "value"]
     for job in reversed(jobs):
         try:
             report = client.job_losses(job.job, most=EXPORT_POINTS)
@@ -93,8 +90,7 @@ def _build_loss_csv(client: Client, jobs: list[Job]) -> str:
             continue
         for name, curve in report.losses.items():
             for step, seconds, value in zip(curve.steps, curve.seconds, curve.values, strict=True):
-                writer.writerow([report.run, job.job, name, step, seconds, "nan" if value is None else value])
-    return text.getvalue()
+                yield [report.run, job.job, name, step, seconds, "nan" if value is None else value]
 
 
 def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[Job]:

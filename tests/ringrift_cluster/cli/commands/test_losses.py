@@ -25,7 +25,7 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     start_training_job(voter.commit_commands, CONFIG, 2, "a")
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     told = [
-        ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}),
+        ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0, "=1+loss": -0.5}),
         ScalarPoint(9, 1e9 + 60, {"policy_loss": float("nan")}),
     ]
     add_losses(services.files.logs.data_dir, CONFIG, 2, told)
@@ -37,7 +37,7 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
             return done.output
 
         said = losses(CONFIG)
-        assert mentions(said, "g1 g2 policy_loss 2.5 nan value_loss")
+        assert mentions(said, "g1 g2 policy_loss 2.5 nan value_loss =1+loss")
         assert [one["run"] for one in json.loads(losses(CONFIG, "--last", "1", "--json"))] == ["g2"]
         table = losses(CONFIG, "--csv")
         rows = [line.split(",") for line in table.splitlines() if line.startswith("g2,")]
@@ -45,6 +45,7 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
             ("policy_loss", "0", "2.5"),
             ("policy_loss", "9", "nan"),
             ("value_loss", "0", "1.0"),
+            ("'=1+loss", "0", "-0.5"),
         }
         losses(CONFIG, "--out", str(tmp_path / "losses.csv"))
         assert (tmp_path / "losses.csv").read_text() in table
@@ -58,4 +59,4 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
     found = LossFileReader(out.parent).read_points(CONFIG, training_work_id(CONFIG, 2))
-    assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 2), (9, 1e9 + 60, 1)]
+    assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 3), (9, 1e9 + 60, 1)]
