@@ -29,7 +29,7 @@ from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.jobs import JobFilter, JobList
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.work import OPEN_WORK
+from statemachine.schema.work import WorkStatus
 from statemachine.work.gang_members import member_job_id
 
 app = Group(help="List, inspect, cancel and retry jobs. A job is one execution of a work item.")
@@ -126,15 +126,19 @@ def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iter
 def _resolve_job_id(client: Client, name: str, *, wait: bool = False) -> str:
     """Return the latest job of the work item `name`, or `name` if no such item exists. Exit if the item has no job.
 
-    With `wait`, block while the item is queued for its first job.
+    With `wait`, block while the item is queued for its first job or for a retry.
     """
     try:
         item = client.work(name)
     except NotFound:
         return name
-    if wait and not item.jobs and item.work.status in OPEN_WORK:
+    if wait and item.work.status == WorkStatus.PENDING:
         print_text(f"ringrift-node: waiting for {name} to start: {item.why.sentence}", err=True)
-        while not item.jobs and item.work.status in OPEN_WORK:
+        if item.jobs:
+            print_text(f"ringrift-node: `ringrift-node logs {item.jobs[0].job}` prints the previous log", err=True)
+        # A short job can start and fail between two checks, which leaves the item queued.
+        earlier_grants = item.work.grants
+        while item.work.status == WorkStatus.PENDING and item.work.grants == earlier_grants:
             time.sleep(QUEUE_POLL_INTERVAL_S)  # The API has no request that waits for a status change.
             item = client.work(name)
     if not item.jobs:
@@ -169,7 +173,9 @@ def print_job_log(
     On a terminal, a progress bar takes one line and colours are kept. A pipe receives the log unchanged.
     With --follow, the command waits for a queued item to start.
     """
-    job_id = _resolve_job_id(call.client, job_id, wait=follow)
+    name = job_id
+    job_id = _resolve_job_id(call.client, name, wait=follow)
+    is_following_item = follow and job_id != name
     if rank is not None:
         job_id = _find_gang_job_id_by_rank(call.client, job_id, rank)
     both_streams = not stream and not call.as_json
@@ -184,6 +190,15 @@ def print_job_log(
         other = "stdout" if stream == "stderr" else "stderr"
         advice = f"; see `--stream {other}`" if _has_output(call.client, job_id, other) else f" or {other}"
         print_text(f"ringrift-node: {job_id} has printed nothing to {stream or 'stdout'}{advice}", err=True)
+    if is_following_item:
+        _report_failed_job(call.client, job_id, name)
+
+
+def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:
+    """Name the job whose log has ended, because the item may continue with another job."""
+    if _has_job_failed(client, job_id):
+        advice = f"run `ringrift-node work show {work_id}` to see whether the item is retried"
+        print_text(f"ringrift-node: this was the log of {job_id}, which did not complete; {advice}", err=True)
 
 
 def _has_output(client: Client, job_id: str, stream: str) -> bool:

@@ -12,7 +12,7 @@ import pytest
 from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.commands import jobs as job_commands
 from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
-from statemachine.commands.work import AddWork, CancelWork, ClaimWork
+from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
 from statemachine.types import Needs
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -102,6 +102,36 @@ def test_following_the_log_of_a_queued_item_waits_for_its_job(
     cli("work", "add", "selfplay", "--id", "w1")
     cli("logs", "w1", code=5)
     assert cli("logs", "w1", "-f") == "one\n"
+
+
+@pytest.mark.parametrize("outcome", ["running", "failed again", "cancelled"])
+def test_following_the_log_of_an_item_waits_for_its_queued_retry(
+    cli: Any, voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str
+) -> None:
+    def start_job(number: int) -> FailJob:
+        voter.commit_commands(ClaimWork(f"c-{number}", f"gpu-{number}"))
+        job = voter.machine.state.jobs[f"w1.{number}"]
+        folder = tmp_path / "jobs" / f"{id_to_file_name(job.job)}-{job.fence}"
+        folder.mkdir(parents=True)
+        (folder / "stdout.log").write_text(f"attempt {number}\n")
+        (folder / "exit.json").write_text("{}")
+        return FailJob(job.job, job.fence, "user", "KeyError: 'board'", 1)
+
+    def end_wait(seconds: float) -> None:
+        if outcome == "cancelled":
+            voter.commit_commands(CancelWork("w1"))
+            return
+        voter.commit_commands(CancelWork("w1"), RetryWork("w1"))  # A manual retry has no delay.
+        failure = start_job(2)
+        if outcome == "failed again":
+            voter.commit_commands(failure)
+
+    monkeypatch.setattr(job_commands, "time", SimpleNamespace(sleep=end_wait))
+    cli("work", "add", "--file", "-", text='{"work_type": "selfplay", "work_id": "w1", "max_attempts": 5}')
+    voter.commit_commands(start_job(1))
+    assert voter.machine.state.work["w1"].status == "pending"
+    assert cli("logs", "w1") == cli("logs", "w1.1", "-f") == "attempt 1\n"
+    assert cli("logs", "w1", "-f") == ("attempt 1\n" if outcome == "cancelled" else "attempt 2\n")
 
 
 def test_following_a_log_ends_if_the_item_is_cancelled_in_the_queue(
