@@ -44,6 +44,12 @@ _DRAWS = ("0", "draw", "jigo", "d")
 _TERRITORY_RULES = re.compile(r"jap|jp|kor", re.IGNORECASE)
 #: Counting territory instead of area changes the margin by this much.
 _SCORING_DIFFERENCE = 1
+_CHINESE_RULES = re.compile(r"chin|cn|zh", re.IGNORECASE)
+#: Chinese rules count in stones, which are worth two points each. 3.5 is left out, because it can also mean points.
+_KOMI_BY_STONES = {2.75: 5.5, 3.25: 6.5, 3.75: 7.5}
+#: The Fox server writes hundredths of a stone or of a point. No real komi is that large.
+_KOMI_BY_HUNDREDTHS: dict[float, float] = {275: 5.5, 325: 6.5, 350: 7, 375: 7.5, 550: 5.5, 650: 6.5, 700: 7, 750: 7.5}
+_HEX_FORM = "Hex is read only as HexGui writes it, with GM[11] and cells such as a1"
 
 _Node = dict[str, list[bytes]]
 #: The color and the text of each move.
@@ -126,6 +132,8 @@ def parse_game(text: str, rules: Rules) -> Record:
         if any(value.strip() for node in nodes for value in node.get(name, ())):
             raise SkippedGameError(Reason.SETUP, f"the property {name} changes the board")
     turns = [(color, _decode_value(node[color]).lower()) for node in nodes for color in _COLORS if color in node]
+    if rules.name == "hex":
+        _check_hex_form(turns)
     scores = _parse_result(values, rules)
     if turns and turns[-1][1] in ("resign", "forfeit"):
         color, word = turns.pop()
@@ -177,19 +185,38 @@ def _decode_value(values: list[bytes]) -> str:
 
 
 def _check_rules(values: dict[str, str], rules: Rules) -> None:
+    if rules.name == "hex" and not values.get("GM"):
+        raise SkippedGameError(Reason.OTHER_GAME, f"the game has no GM; {_HEX_FORM}")
     game_number = values.get("GM") or GAME_NUMBERS["go"]
     if game_number != GAME_NUMBERS[rules.name]:
         raise SkippedGameError(Reason.OTHER_GAME, f"GM is {quote(game_number)}, not {GAME_NUMBERS[rules.name]}")
     size = values.get("SZ") or _DEFAULT_SIZES[rules.name]
     if size not in (rules.size, f"{rules.columns}:{rules.rows}"):
-        raise SkippedGameError(Reason.OTHER_SIZE, f"the size is {quote(size)}, not {rules.size}")
+        stated_size = quote(size) if values.get("SZ") else f"{size} because SZ is missing"
+        raise SkippedGameError(Reason.OTHER_SIZE, f"the size is {stated_size}, not {rules.size}")
     if rules.name != "go":
         return
     if (_parse_number(values.get("HA", "")) or 0) > 1:
         raise SkippedGameError(Reason.SETUP, f"the handicap is {quote(values['HA'])}")
-    komi = values.get("KM") or "0"
-    if _parse_number(komi) != rules.komi:
-        raise SkippedGameError(Reason.OTHER_KOMI, f"the komi is {quote(komi)}, not {rules.komi:g}")
+    _check_komi(values, rules)
+
+
+def _check_komi(values: dict[str, str], rules: Rules) -> None:
+    text = values.get("KM", "")
+    number = _parse_number(text or "0")
+    points = None if number is None else _convert_komi_to_points(number, values.get("RU", ""))
+    if rules.komi in (number, points):
+        return
+    stated_komi = quote(text) if text else "0 because KM is missing"
+    if points != number:
+        stated_komi += f" ({points:g} points)"
+    raise SkippedGameError(Reason.OTHER_KOMI, f"the komi is {stated_komi}, not {rules.komi:g}")
+
+
+def _convert_komi_to_points(number: float, rule_set: str) -> float:
+    if number in _KOMI_BY_STONES and _CHINESE_RULES.match(rule_set):
+        return _KOMI_BY_STONES[number]
+    return _KOMI_BY_HUNDREDTHS.get(number, number)
 
 
 def _parse_number(text: str) -> float | None:
@@ -217,6 +244,12 @@ def _parse_result(values: dict[str, str], rules: Rules) -> Scores | None:
 
 def _build_scores(winner: str) -> Scores:
     return tuple(float(color == winner) for color in _COLORS)
+
+
+def _check_hex_form(turns: _Turns) -> None:
+    """Recognize Little Golem's cells, which have two letters as in Go."""
+    if turns and len(turns[0][1]) == 2 and turns[0][1].isalpha():
+        raise SkippedGameError(Reason.ILLEGAL_MOVE, f"move 1 is {quote(turns[0][1])}; {_HEX_FORM}")
 
 
 def _translate_swap(turns: _Turns, scores: Scores | None, rules: Rules) -> tuple[_Turns, Scores | None]:

@@ -7,12 +7,19 @@ import gzip
 import io
 import lzma
 import tarfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from executors.workloads._records import sgf
-from executors.workloads._records.record import MAX_GAME_CHARACTERS, MAX_GAME_TOKENS, MAX_NESTING, Reason
+from executors.workloads._records.record import (
+    MAX_GAME_CHARACTERS,
+    MAX_GAME_TOKENS,
+    MAX_NESTING,
+    Reason,
+    SkippedGameError,
+)
 from tests.support.game_records import import_content
 
 GO, HEX, SWAP_HEX = "go(board_size=5)", "hex(board_size=3)", "hex(board_size=3,swap=true)"
@@ -135,6 +142,45 @@ def test_a_game_that_cannot_be_stored_as_played_is_skipped(
     imported = import_content(tmp_path, rules, content)
     assert (imported.lines, imported.report.left_out) == ([], {reason: 1})
     assert "records" in imported.report.examples[reason]
+
+
+@pytest.mark.parametrize(
+    ("properties", "komi"),
+    [
+        ("KM[375]HA[0]RU[Chinese]AP[GNU Go:3.8]RN[3]AP[foxwq]", 7.5),
+        ("KM[375]", 7.5),
+        ("KM[750]RU[Japanese]", 7.5),
+        ("KM[650]RU[Japanese]", 6.5),
+        ("KM[325]RU[Chinese]", 6.5),
+        ("KM[350]RU[Chinese]", 7.0),
+        ("KM[700]", 7.0),
+        ("KM[3.75]RU[Chinese]", 7.5),
+        ("KM[3,25]RU[chinese, pair go]", 6.5),
+        ("KM[3.5]RU[Chinese]", 3.5),
+        ("KM[3.75]RU[Japanese]", None),
+        ("KM[-375]RU[Chinese]", None),
+        ("KM[75]", None),
+        ("KM[0]RU[Chinese]AP[foxwq]", None),
+    ],
+)
+def test_a_komi_in_stones_or_hundredths_fits_only_its_real_value(properties: str, komi: float | None) -> None:
+    accepted_values = []
+    for value in (3.5, 6.5, 7.0, 7.5):
+        with suppress(SkippedGameError):
+            sgf.parse_game(f"(;SZ[5]{properties}RE[W+R]{MOVES})", sgf.Rules("go", 5, 5, value))
+            accepted_values.append(value)
+    assert accepted_values == ([] if komi is None else [komi])
+
+
+def test_a_config_can_still_have_the_literal_komi_of_a_record() -> None:
+    assert sgf.parse_game(f"(;SZ[5]KM[3.75]RU[Chinese]RE[W+R]{MOVES})", sgf.Rules("go", 5, 5, 3.75)).scores == (0, 1)
+
+
+@pytest.mark.parametrize(("root", "reason"), [("FF[4]", Reason.OTHER_GAME), ("GM[11]", Reason.ILLEGAL_MOVE)])
+def test_hex_in_the_form_of_little_golem_names_the_supported_form(tmp_path: Path, root: str, reason: Reason) -> None:
+    report = import_content(tmp_path, HEX, f"(;{root}SZ[3]RE[B];W[ab];B[swap];W[cc];B[resign])").report
+    assert report.left_out == {reason: 1}
+    assert "HexGui" in report.examples[reason]
 
 
 @pytest.mark.parametrize(
