@@ -15,6 +15,7 @@ from executors.workloads._records.record import (
     Record,
     Scores,
     SkippedGameError,
+    compute_fingerprint,
     decide_scores,
     format_result,
     parse_result,
@@ -23,6 +24,10 @@ from executors.workloads._records.record import (
 from executors.workloads.games.base import Array
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
+
+
+def _identify_game(positions: OpenSpielPositions, scores: Scores) -> bytes:
+    return positions.moves.tobytes() + format_result(scores).encode()
 
 
 class OpenSpielGames:
@@ -38,6 +43,10 @@ class OpenSpielGames:
         #: Othello's records usually omit the passes, which are always forced.
         self._omitted_choices = [game.cells] if name == "othello" else None
 
+    def split_moves(self, words: list[str]) -> list[str]:
+        """Separate the moves that are written without spaces."""
+        return self._names.split_words(words)
+
     def replay_record(self, record: Record) -> tuple[Positions, bytes]:
         """Return a game's positions, and bytes that identify it. Raises SkippedGameError."""
         states, choices, actions, stated_scores = self._play_moves(record)
@@ -50,7 +59,7 @@ class OpenSpielGames:
             raise SkippedGameError(Reason.NO_MOVES, "the game has no moves")
         scores = decide_scores(record, stated_scores, final_scores, self._game.players)
         positions = self._build_positions(states[: len(actions)], choices[: len(actions)], actions, scores)
-        return positions, positions.moves.tobytes() + format_result(scores).encode()
+        return positions, _identify_game(positions, scores)
 
     def _play_moves(self, record: Record) -> tuple[list[Any], list[list[int]], list[int], Scores | None]:
         """Return each position with its legal actions, the actions that were played, and the stated result."""
@@ -61,7 +70,7 @@ class OpenSpielGames:
             states.append(states[-1].child(action))
             choices.append(states[-1].legal_actions() if len(actions) < MAX_PLIES else [])
 
-        words = self._names.split_words(record.moves)
+        words = self.split_moves(record.moves)
         for number, word in enumerate(words, 1):
             action = self._names.find_action(states[-1], word) if choices[-1] else None
             if action not in choices[-1] and choices[-1] == self._omitted_choices:
@@ -127,7 +136,9 @@ class OpenSpielGames:
             last_mover = position.current_player()
             position = position.child(action)
         scores = self._order_by_first_move(rows.score[-1], last_mover)
-        is_counted = self._is_go and position.is_terminal() and scores[0] != scores[1]
+        # People leave dead stones on the board, so a count would not give the margin of their record.
+        is_imported = int(rows.seed[0]) == compute_fingerprint(_identify_game(rows, scores))
+        is_counted = self._is_go and position.is_terminal() and scores[0] != scores[1] and not is_imported
         return PlayedGame(moves, scores, self._count_black_lead(position) if is_counted else None)
 
     def _count_black_lead(self, position: Any) -> float:

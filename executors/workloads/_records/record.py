@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from dataclasses import dataclass
 from enum import StrEnum
@@ -65,7 +66,7 @@ class PlayedGame:
 
     moves: list[str]
     scores: Scores
-    #: In Go, Black's lead in a finished game.
+    #: In Go, Black's lead in a finished game, unless the game was imported.
     margin: float | None = None
 
 
@@ -99,6 +100,11 @@ def decide_scores(record: Record, stated: Scores | None, final: Scores | None, p
         cause = "the record names a time loss or a forfeit, and " if record.doubt is Reason.FORFEIT else ""
         raise SkippedGameError(record.doubt or Reason.NO_RESULT, f"{cause}the moves do not end the game")
     return stated
+
+
+def compute_fingerprint(identity: bytes) -> int:
+    """Return the number that identifies an imported game. Shards store this number as the game's seed."""
+    return int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest()) >> 1
 
 
 def quote(text: str) -> str:

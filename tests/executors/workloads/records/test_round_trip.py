@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from pathlib import Path
 
 import numpy as np
@@ -60,6 +61,15 @@ def test_an_export_names_the_model_that_played(tmp_path: Path, rules: str, suffi
 def test_a_format_that_cannot_hold_the_game_is_refused(tmp_path: Path, rules: str, suffix: str) -> None:
     with pytest.raises(WorkloadError):
         export_shards(tmp_path, rules, [], suffix)
+
+
+def test_only_a_go_game_of_self_play_is_exported_with_a_margin(tmp_path: Path) -> None:
+    played_text = export_shards(tmp_path, GO, [write_random_games(tmp_path / "played.npz", GO, 4)], ".sgf")
+    results = re.findall(r"RE\[([BW]\+)([0-9.]*)\]", played_text)
+    assert len(results) == 4
+    assert any(margin for _, margin in results)
+    imported_text = export_shards(tmp_path, GO, import_content(tmp_path, GO, played_text).shard_paths, ".sgf")
+    assert re.findall(r"RE\[(.*?)\]", imported_text) == [winner for winner, _ in results]
 
 
 def test_the_result_of_a_resignation_is_shown(tmp_path: Path) -> None:
