@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import stat
 from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path, PurePath
@@ -44,6 +45,17 @@ _FORMAT_BY_SUFFIX = {
 def read_first_bytes(path: Path) -> bytes:
     with path.open("rb") as file:
         return file.read(HEAD_BYTES)
+
+
+def describe_unusable_file_type(path: Path) -> str:
+    """Return why a pipe or a device cannot be imported, or "". An import reads the start of a file several times."""
+    try:
+        mode = path.stat().st_mode
+    except OSError:
+        return ""  # Opening the file reports the same error.
+    if stat.S_ISREG(mode) or stat.S_ISDIR(mode):
+        return ""
+    return "pipes and devices cannot be imported; save the games to a file, and add that file"
 
 
 def describe_unusable_content(head: bytes) -> str:

@@ -88,6 +88,8 @@ def inspect_game_file(
     agree with the count. Games that are in one of the `earlier` imports are skipped.
     """
     rules = [rule for rule in rules if rule.kind == "games"]
+    if problem := formats.describe_unusable_file_type(path):
+        raise GameImportError(problem)
     try:
         formats.check_file_size_limit(path.stat().st_size, max_bytes)
         if not _should_keep_file_compressed(path, rules, declared_games):

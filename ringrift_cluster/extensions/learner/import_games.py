@@ -19,7 +19,7 @@ from executors.game_records.conversion import (
     SourceReport,
     VerifyRequest,
 )
-from executors.game_records.formats import COMPRESSED_SUFFIXES
+from executors.game_records.formats import COMPRESSED_SUFFIXES, describe_unusable_file_type
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
@@ -31,6 +31,8 @@ from ringrift_cluster.extensions.learner.record_converter import Converter, Lear
 _SUFFIXES = (*RECORD_SUFFIXES, ".sgfs", SHARD_SUFFIX)
 _OTHER_FILES = "files of other types"
 _MAX_NAME_LENGTH = 200
+#: These paths mean another file in the converter's process.
+_DESCRIPTOR_PATHS = ("/dev/stdin", "/dev/fd", "/proc/self/fd")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +46,11 @@ class _Source:
 
 def import_learner_games(game_importer: GameImporter, learned: LearnedGame, paths: Sequence[Path]) -> GameImportSummary:
     shard_paths, sources, results = list[Path](), list[_Source](), list[FileImportResult]()
-    for path in paths:
+    for argument in paths:
+        if problem := describe_unusable_file_type(argument):
+            results.append(FileImportResult(str(argument), 0, reason=problem))
+            continue
+        path = argument.resolve() if any(map(argument.is_relative_to, _DESCRIPTOR_PATHS)) else argument
         files = sorted(_iter_files(path)) if path.is_dir() else [path]
         ignored_files = [file for file in files if file != path and _find_suffix(file) not in _SUFFIXES]
         is_shard = {file: _is_shard(file) for file in sorted(set(files) - set(ignored_files))}
@@ -69,14 +75,31 @@ def import_learner_games(game_importer: GameImporter, learned: LearnedGame, path
 
 
 def _iter_files(directory: Path) -> Iterator[Path]:
-    """Yield the files below a directory, except hidden ones. Exit if a directory cannot be read."""
+    """Yield the files below a directory, except hidden ones. Exit if a directory cannot be read.
 
-    def report_error(error: OSError) -> None:
-        raise fail(f"cannot read {error.filename} ({error.strerror}).", EXIT_USAGE)
-
-    for parent, directory_names, file_names in os.walk(directory, onerror=report_error):
-        directory_names[:] = [name for name in directory_names if not name.startswith(".")]
-        yield from (Path(parent, name) for name in file_names if not name.startswith("."))
+    Each linked directory is read once. A link that cannot be followed is yielded, so that the summary reports it.
+    """
+    ancestors = directory.resolve().parents
+    visited_directories: set[Path] = set()
+    roots = [directory]
+    while roots:
+        root = roots.pop(0)
+        errors: list[OSError] = []
+        for parent, directory_names, file_names in os.walk(root, onerror=errors.append):
+            real_parent = Path(parent).resolve()
+            # A link to an ancestor would import the directory's neighbours, which the user has not named.
+            if real_parent in ancestors:
+                yield Path(parent)
+            if real_parent in ancestors or real_parent in visited_directories:
+                directory_names.clear()
+                continue
+            visited_directories.add(real_parent)
+            directory_names[:] = sorted(name for name in directory_names if not name.startswith("."))
+            roots += filter(Path.is_symlink, (Path(parent, name) for name in directory_names))
+            yield from (Path(parent, name) for name in file_names if not name.startswith("."))
+        if errors and root == directory:
+            raise fail(f"cannot read {errors[0].filename} ({errors[0].strerror}).", EXIT_USAGE)
+        yield from (Path(error.filename) for error in errors)
 
 
 def _find_suffix(path: Path) -> str:

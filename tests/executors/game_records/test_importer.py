@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
 from pathlib import Path
 
@@ -174,3 +175,9 @@ def test_files_without_a_count_share_what_the_item_played(games: int, files: lis
     shares = [one for one in made if one.kind == "games" and not one.counts and one.size_bytes]
     assert counted == (max(games, own) if shares else own)
     assert [one for one in found if one.kind != "games"] == [one for one in made if one.kind != "games"]
+
+
+def test_a_pipe_is_refused_without_waiting_for_its_writer(folder: Path) -> None:
+    os.mkfifo(folder / "games.txt")
+    with pytest.raises(GameImportError, match="pipe"):
+        look(folder / "games.txt", LINES)

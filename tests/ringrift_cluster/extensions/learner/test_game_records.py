@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -70,6 +71,25 @@ def test_a_directory_is_imported_once_exported_and_removed_by_its_name(
     monkeypatch.setattr(removals, "MAX_REMOVED_FILES", 1)
     assert len(cluster.run("games", "remove", "game", summary["stored_as"])["result"]["removed"]) == 2
     assert (list_game_files(cluster), cluster.voter.machine.state.totals["game"].games) == ([], 0)
+
+
+def test_linked_directories_are_read_once_and_pipes_are_refused_unread(cluster: Cluster, tmp_path: Path) -> None:
+    create_go_config(cluster)
+    for name, point in {"club/a.sgf": "aa", "archive/b.sgf": "bb", "other/c.sgf": "cc", "opened": "dd"}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(format_game(point))
+    links = {"club/old": "archive", "club/again": "archive", "archive/back": "club", "club/up": ""}
+    for name, target in links.items():
+        (tmp_path / name).symlink_to(tmp_path / target)
+    os.mkfifo(tmp_path / "club/queue.sgf")
+    read_end, write_end = os.pipe()
+    with os.fdopen(read_end), os.fdopen(write_end, "w"), (tmp_path / "opened").open() as opened:
+        paths = (f"/dev/fd/{read_end}", tmp_path / "club", f"/dev/fd/{opened.fileno()}")
+        pipe, club, descriptor = cluster.run("games", "add", "game", *paths)["files"]
+    assert (pipe["games"], club["games"], descriptor["games"]) == (0, 2, 1)
+    assert "pipe" in pipe["reason"]
+    assert club["left_out"] == {"unreadable files": 1, "files of other types": 1}
+    assert Path(club["examples"]["files of other types"]).name == "up"
 
 
 @pytest.mark.parametrize("level", [IMPORT_QUEUES - 1])
