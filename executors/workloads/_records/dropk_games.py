@@ -31,10 +31,14 @@ class DropKGames:
         self._columns = boards.board(boards.CONFIGS[game.key].board).columns
         self._actions = {str(action + 1): action for action in range(game.actions)}
 
+    def split_moves(self, words: list[str]) -> list[str]:
+        """Separate the moves that are written without spaces."""
+        return split_joined_moves(words, build_column_pattern(self._game.actions))
+
     def replay_record(self, record: Record) -> tuple[Positions, bytes]:
         """Return a game's positions, and bytes that identify it. Raises SkippedGameError."""
         game = self._game
-        words = split_joined_moves(record.moves, build_column_pattern(game.actions))
+        words = self.split_moves(record.moves)
         stated_scores = parse_result(words[-1]) if words else None
         states, actions = [game.start(1)], list[int]()
         for number, word in enumerate(words[:-1] if stated_scores else words, 1):

@@ -2,47 +2,33 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, fields, replace
-from itertools import chain, islice
+from dataclasses import fields, replace
+from itertools import chain
 from pathlib import Path
+from typing import TextIO
 
 import numpy as np
 
 from executors.game_records.conversion import MOVE_LINES, ImportRequest, Message, Progress, ShardReady, SourceReport
-from executors.game_records.formats import GameImportError
+from executors.game_records.formats import GameImportError, describe_unusable_file_type
 from executors.storage.compression import DAMAGED_DATA_ERRORS
 from executors.workloads import shards
 from executors.workloads._records import formats
-from executors.workloads._records.formats import RecordFormat
-from executors.workloads._records.record import Reason, SkippedGameError
-from executors.workloads._records.replays import choose_replayer
+from executors.workloads._records.move_lists import replay_lines
+from executors.workloads._records.record import Reason
+from executors.workloads._records.replays import Outcome, choose_replayer, replay_game
 from executors.workloads.games.base import AnyGame
 from executors.workloads.shards import Positions
 
 #: Converting and training hold a few copies of one shard in memory.
 SHARD_BYTES = 24 << 20
-#: If most of this many first games of a file break the rules, its notation is not the expected one. The other games
-#: would then be legal only by chance, as with columns that are numbered from 0.
-SAMPLE_GAMES, MIN_MISREAD_GAMES = 50, 3
-_SIGNS_OF_MISREADING = (Reason.ILLEGAL_MOVE, Reason.WRONG_RESULT)
 _GAMES_PER_PROGRESS = 200
 #: Other levels take longer than replaying the games.
 _COMPRESSION_LEVEL = 1
 UNREADABLE_FILES = "unreadable files"
-
-
-@dataclass(frozen=True, slots=True)
-class _Outcome:
-    """A replayed game, or the reason why it is skipped."""
-
-    place: str
-    positions: Positions | None = None
-    fingerprint: int = 0
-    error: SkippedGameError | None = None
 
 
 class _Importer:
@@ -72,18 +58,15 @@ class _Importer:
         yield report
 
     def _import_file(self, path: Path, report: SourceReport) -> Iterator[Message]:
+        if problem := describe_unusable_file_type(path):
+            raise GameImportError(problem)
         with ExitStack() as open_files:
             file = open_files.enter_context(path.open("rb"))
             stream, suffix = formats.open_text(file, path.name)
             open_files.enter_context(stream)
             if suffix not in self._formats:
                 raise GameImportError(formats.describe_missing_format(self._game, suffix))
-            record_format = self._formats[suffix]
-            outcomes = (self._replay_game(record_format, *entry) for entry in record_format.split_games(stream))
-            # The other formats define their notation.
-            sample = list(islice(outcomes, SAMPLE_GAMES if suffix == MOVE_LINES else 1))
-            _check_sample(sample)
-            for outcome in chain(sample, outcomes):
+            for outcome in self._replay_games(stream, suffix):
                 self._count_outcome(outcome, path, report)
                 if self._pending_bytes >= SHARD_BYTES:
                     yield from self.write_shard()
@@ -92,14 +75,18 @@ class _Importer:
                     yield Progress(self._finished_bytes + file.tell())
             self._finished_bytes += file.tell()
 
-    def _replay_game(self, record_format: RecordFormat, place: str, text: str) -> _Outcome:
-        try:
-            positions, identity = self._replayer.replay_record(record_format.parse_game(text))
-        except SkippedGameError as error:
-            return _Outcome(place, error=error)
-        return _Outcome(place, positions, int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest()) >> 1)
+    def _replay_games(self, stream: TextIO, suffix: str) -> Iterator[Outcome]:
+        record_format = self._formats[suffix]
+        entries = record_format.split_games(stream)
+        first_entry = next(entries, None)
+        if first_entry is None:
+            raise GameImportError("the file has no games")
+        entries = chain([first_entry], entries)
+        if suffix == MOVE_LINES:
+            return replay_lines(self._replayer, entries)
+        return (replay_game(self._replayer, record_format.parse_game, place, text) for place, text in entries)
 
-    def _count_outcome(self, outcome: _Outcome, path: Path, report: SourceReport) -> None:
+    def _count_outcome(self, outcome: Outcome, path: Path, report: SourceReport) -> None:
         place, positions, fingerprint = f"{path}, {outcome.place}", outcome.positions, outcome.fingerprint
         if outcome.error is not None or positions is None:
             assert outcome.error is not None
@@ -132,18 +119,6 @@ class _Importer:
         shards.write(self._shard_path, game.key, positions, game.openspiel, compression_level=_COMPRESSION_LEVEL)
         del positions
         yield ShardReady(shards.read_for(self._shard_path, game).games)
-
-
-def _check_sample(sample: list[_Outcome]) -> None:
-    """Raise GameImportError if a file has no games, or if its first games suggest another notation."""
-    if not sample:
-        raise GameImportError("the file has no games")
-    misread = [outcome for outcome in sample if outcome.error and outcome.error.reason in _SIGNS_OF_MISREADING]
-    if len(misread) >= MIN_MISREAD_GAMES and 2 * len(misread) > len(sample):
-        raise GameImportError(
-            f"{len(misread)} of the first {len(sample)} games break the rules "
-            f"({misread[0].place}: {misread[0].error}); write the moves as `games get --out games.txt` does"
-        )
 
 
 def import_records(game: AnyGame, request: ImportRequest) -> Iterator[Message]:
