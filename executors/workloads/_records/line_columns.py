@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from executors.workloads._records import lines
 from executors.workloads._records.record import quote
@@ -18,24 +18,34 @@ _ROW_NUMBER = re.compile(r'"?([A-Za-z]?)([0-9]{1,9})(?:[.):]|"?[\s,;|])[\s,;|]*'
 _MAX_ROUND_MOVES = 2
 
 
-def describe_extra_column(text: str, split_moves: Callable[[list[str]], list[str]]) -> str:
+SplitMoves = Callable[[list[str]], list[str]]
+
+
+def find_group_size(texts: list[str], split_moves: SplitMoves) -> int:
+    """Return the number of moves in each group, if the longer lines show that the file has such groups, or else 0."""
+    first_sizes = set()
+    for text in texts:
+        fields = next(_split_into_fields(lines.remove_ending(lines.remove_move_numbers(text))), [])
+        if len(fields) > 2:
+            sizes = _count_moves_of_fields(fields, split_moves)
+            first_sizes.add(sizes[0] if _are_regular_groups(sizes, 0) else 0)
+    return first_sizes.pop() if len(first_sizes) == 1 else 0
+
+
+def describe_extra_column(text: str, split_moves: SplitMoves, group_size: int = 0) -> str:
     """Return a description of a number that stands apart from the moves of a line, or an empty string."""
     if prefix := lines.find_text_before_first_move(text):
         return f"{quote(prefix)} precedes the first move number"
     moves_text = lines.remove_ending(lines.remove_move_numbers(text))
-    for pattern in _FIELD_PATTERNS:
-        fields = [field for match in pattern.findall(moves_text) if (field := match.strip(_FIELD_PADDING))]
-        if len(fields) < 2:
-            continue
+    for fields in _split_into_fields(moves_text):
         if _IDENTIFIER.fullmatch(fields[0]):
             number = fields[0]
         elif fields[-1].isdecimal():
             number = fields[-1]
         else:
             return ""
-        size_by_field = {field: len(split_moves(field.split())) for field in set(fields)}
-        sizes = [size_by_field[field] for field in fields]
-        if _are_regular_groups(sizes):
+        sizes = _count_moves_of_fields(fields, split_moves)
+        if _are_regular_groups(sizes, group_size):
             return ""
         # Otherwise the delimiter is a part of the moves' names, as in `1,2`.
         if sum(sizes) == len(split_moves(moves_text.split())):
@@ -43,12 +53,25 @@ def describe_extra_column(text: str, split_moves: Callable[[list[str]], list[str
     return ""
 
 
-def _are_regular_groups(sizes: list[int]) -> bool:
+def _split_into_fields(text: str) -> Iterator[list[str]]:
+    """Yield the fields for each delimiter that the text contains."""
+    for pattern in _FIELD_PATTERNS:
+        fields = [field for match in pattern.findall(text) if (field := match.strip(_FIELD_PADDING))]
+        if len(fields) > 1:
+            yield fields
+
+
+def _count_moves_of_fields(fields: list[str], split_moves: SplitMoves) -> list[int]:
+    size_by_field = {field: len(split_moves(field.split())) for field in set(fields)}
+    return [size_by_field[field] for field in fields]
+
+
+def _are_regular_groups(sizes: list[int], known_size: int) -> bool:
     """Return whether the moves are written in groups of one size, of which the last may be incomplete."""
     *full_sizes, last_size = sizes
     if len(set(full_sizes)) > 1 or last_size > sizes[0]:
         return False
-    return len(full_sizes) > 1 or sizes[0] <= _MAX_ROUND_MOVES
+    return len(full_sizes) > 1 or sizes[0] <= _MAX_ROUND_MOVES or sizes[0] == known_size
 
 
 def split_row_numbers(texts: list[str]) -> dict[int, str]:

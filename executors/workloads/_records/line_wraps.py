@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from executors.workloads._records import lines
 from executors.workloads._records.record import Reason, Record, SkippedGameError
 from executors.workloads._records.replays import Outcome, Replayer
@@ -11,6 +13,11 @@ _WORD_CHARACTERS = 8
 _MIN_WRAP_WIDTH = 20
 #: Limits the memory and the time for a long series of lines without a result.
 _MAX_OPEN_CHARACTERS = 20_000
+#: One word of a label or of a row number, as in `Game 1:` or `12,`.
+_LABEL_WORD = re.compile(r'[^\s,;:"]*[\s,;:"]+')
+_MAX_LABEL_WORDS = 4
+#: Fewer moves after a label could be a number in a title.
+_MIN_LABELLED_MOVES = 5
 
 
 class WrapDetector:
@@ -34,15 +41,30 @@ class WrapDetector:
         if is_closed or self._open_characters > _MAX_OPEN_CHARACTERS:
             self._open_lines = []
             self._open_characters = 0
-        if not is_closed and len(text) <= _MAX_OPEN_CHARACTERS and (self._open_lines or self._starts_game(text)):
-            self._open_lines.append(text)
+        if is_closed or len(text) > _MAX_OPEN_CHARACTERS:
+            return line_count
+        if moves_text := text if self._open_lines else self._find_start_of_game(text):
+            # The padding keeps the width of a line that had a label.
+            self._open_lines.append(moves_text.rjust(len(text)))
             self._open_characters += len(text)
         return line_count
 
-    def _starts_game(self, text: str) -> bool:
-        """Return whether the first move is legal, unlike the first word of a title or a header."""
+    def _find_start_of_game(self, text: str) -> str:
+        """Return a line without its label, or an empty string for a title or a header."""
+        if self._starts_with_legal_moves(text, 1):
+            return text
+        for _ in range(_MAX_LABEL_WORDS):
+            label_word = _LABEL_WORD.match(text)
+            if label_word is None:
+                break
+            text = text[label_word.end() :]
+            if self._starts_with_legal_moves(text, _MIN_LABELLED_MOVES):
+                return text
+        return ""
+
+    def _starts_with_legal_moves(self, text: str, count: int) -> bool:
         moves = self._replayer.split_moves(lines.remove_move_numbers(text).split())
-        return self._find_skip_reason(moves[:1]) is not Reason.ILLEGAL_MOVE
+        return len(moves) >= count and self._find_skip_reason(moves[:count]) is not Reason.ILLEGAL_MOVE
 
     def _may_continue(self, text: str, has_ending: bool) -> bool:
         if lines.starts_with_first_move_number(text):

@@ -35,7 +35,8 @@ def replay_lines(replayer: Replayer, entries: Iterator[tuple[str, str]]) -> Iter
     sample_entries = list(islice(entries, _SAMPLE_LINES))
     sample_texts = [text for _, text in sample_entries]
     wraps = WrapDetector(replayer, max(map(len, sample_texts), default=0))
-    outcomes = (_replay_line(replayer, wraps, place, text) for place, text in chain(sample_entries, entries))
+    group_size = line_columns.find_group_size(sample_texts, replayer.split_moves)
+    outcomes = (_replay_line(replayer, wraps, group_size, *entry) for entry in chain(sample_entries, entries))
     sample = list(islice(outcomes, _SAMPLE_LINES))
     if _has_row_numbers(replayer, sample_texts, sample):
         raise GameImportError(f"the lines start with row numbers or IDs, which are not moves; {_COLUMN_ADVICE}")
@@ -43,10 +44,10 @@ def replay_lines(replayer: Replayer, entries: Iterator[tuple[str, str]]) -> Iter
     yield from chain(sample, outcomes)
 
 
-def _replay_line(replayer: Replayer, wraps: WrapDetector, place: str, text: str) -> Outcome:
+def _replay_line(replayer: Replayer, wraps: WrapDetector, group_size: int, place: str, text: str) -> Outcome:
     outcome = replay_game(replayer, lines.parse_game, place, text)
     wrapped_lines = wraps.count_wrapped_lines(text, outcome)
-    if column := line_columns.describe_extra_column(text, replayer.split_moves):
+    if column := line_columns.describe_extra_column(text, replayer.split_moves, group_size):
         return Outcome(place, error=_LayoutError(Reason.UNREADABLE, f"{column}; {_COLUMN_ADVICE}"))
     if wrapped_lines:
         detail = "the moves may continue the previous line, which has no result; write each game on one line"

@@ -28,7 +28,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.jobs import JobFilter, JobList
-from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.work.gang_members import member_job_id
 
@@ -38,6 +38,7 @@ app = Group(help="List, inspect, cancel and retry jobs. A job is one execution o
 STDERR_GRACE_S = 5.0
 #: How often `logs --follow` checks whether a queued item has a job.
 QUEUE_POLL_INTERVAL_S = 0.5
+RESULT_POLLS, RESULT_POLL_INTERVAL_S = 10, 0.2
 
 
 @app.command("list")
@@ -182,6 +183,8 @@ def print_job_log(
     follow_both = both_streams and follow and _is_stdout_a_terminal()
     with _stream_stderr_in_background(call, job_id, enabled=follow_both):
         printed = _print_log_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
+    if is_following_item:
+        _wait_for_result_of_job(call.client, job_id)
     if both_streams and not follow_both and (_is_stdout_a_terminal() or _has_job_failed(call.client, job_id)):
         printed |= _print_job_stderr_tail(call.client, job_id, tail)
         if not printed and tail:
@@ -192,6 +195,15 @@ def print_job_log(
         print_text(f"ringrift-node: {job_id} has printed nothing to {stream or 'stdout'}{advice}", err=True)
     if is_following_item:
         _report_failed_job(call.client, job_id, name)
+
+
+def _wait_for_result_of_job(client: Client, job_id: str) -> None:
+    """A log ends just before its node reports a failure. The wait is short, because a success can wait for uploads."""
+    with suppress(ClientError):
+        for _ in range(RESULT_POLLS):
+            if client.job(job_id).job.actual not in LIVE_JOB:
+                return
+            time.sleep(RESULT_POLL_INTERVAL_S)
 
 
 def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:

@@ -105,6 +105,23 @@ def test_no_part_of_a_wrapped_game_is_stored(
 
 
 @pytest.mark.parametrize("rules", [FOUR, GO])
+@pytest.mark.parametrize("row", ["Game {number}: {moves} {result}", "{number},{moves},{result}"])
+@pytest.mark.parametrize("count", [1, 5])
+def test_no_part_of_a_wrapped_game_with_a_label_is_stored(tmp_path: Path, rules: str, row: str, count: int) -> None:
+    games = list_games(rules)[:count]
+    rows = format_rows(games, row, " ").splitlines()
+    content = "\n".join(part for line in rows for part in textwrap.wrap(line, 30))
+    assert set(import_content(tmp_path, rules, content).lines) <= set(games)
+
+
+@pytest.mark.parametrize("size", [5, 10])
+def test_moves_in_groups_are_not_columns(tmp_path: Path, size: int) -> None:
+    games = list_games(FOUR)
+    rows = [[*textwrap.wrap("".join(game.split()[:-1]), size), game.split()[-1]] for game in games]
+    assert import_content(tmp_path, FOUR, "\n".join(map(" ".join, rows))).lines == games
+
+
+@pytest.mark.parametrize("rules", [FOUR, GO])
 def test_doubtful_lines_after_the_sample_are_skipped(tmp_path: Path, rules: str) -> None:
     generator, good_game = random.Random(0), list_games(rules)[0]
     doubtful_lines = []

@@ -8,8 +8,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from executors.jobs.job_dir import id_to_file_name
+from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import jobs as job_commands
 from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
@@ -92,6 +94,8 @@ def test_following_the_log_of_a_queued_item_waits_for_its_job(
     cli: Any, voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start_job(seconds: float) -> None:
+        if voter.machine.state.jobs:
+            return
         voter.commit_commands(ClaimWork("c-1", "gpu-1"))
         folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-1"
         folder.mkdir(parents=True)
@@ -118,6 +122,8 @@ def test_following_the_log_of_an_item_waits_for_its_queued_retry(
         return FailJob(job.job, job.fence, "user", "KeyError: 'board'", 1)
 
     def end_wait(seconds: float) -> None:
+        if "w1.2" in voter.machine.state.jobs:
+            return
         if outcome == "cancelled":
             voter.commit_commands(CancelWork("w1"))
             return
@@ -132,6 +138,22 @@ def test_following_the_log_of_an_item_waits_for_its_queued_retry(
     assert voter.machine.state.work["w1"].status == "pending"
     assert cli("logs", "w1") == cli("logs", "w1.1", "-f") == "attempt 1\n"
     assert cli("logs", "w1", "-f") == ("attempt 1\n" if outcome == "cancelled" else "attempt 2\n")
+
+
+def test_a_failure_that_is_reported_after_the_end_of_the_log_is_shown(
+    cli: Any, voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cli("work", "add", "selfplay", "--id", "w1")
+    voter.commit_commands(ClaimWork("c-1", "gpu-1"))
+    folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-1"
+    folder.mkdir(parents=True)
+    (folder / "stdout.log").write_text("one\n")
+    (folder / "exit.json").write_text("{}")
+    failure = FailJob("w1.1", 1, "user", "KeyError: 'board'", 1)
+    monkeypatch.setattr(job_commands, "time", SimpleNamespace(sleep=lambda seconds: voter.commit_commands(failure)))
+    result = CliRunner().invoke(app, ["logs", "w1", "-f"], env={"RINGRIFT_API": url})
+    assert (result.exit_code, result.stdout) == (0, "one\n")
+    assert "w1.1" in result.stderr
 
 
 def test_following_a_log_ends_if_the_item_is_cancelled_in_the_queue(
