@@ -70,9 +70,8 @@ test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real proc
 test-recovery: $(STAMP) ## measure the recovery from lost, frozen and cut-off machines with the default timeouts; needs root (ARGS="leader-frozen")
 	$(ISOLATED) tests.system.recovery $(ARGS)
 
-# The check has its own network and home directories, so it needs no further isolation.
 test-unattended: $(STAMP) ## upgrade a local run, grow it to six machines, and train for 90 minutes while machines fail; needs root (SEED=1 ARGS="--minutes 30")
-	$(BIN)/python -m tests.system.unattended --seed $(SEED) $(ARGS)
+	$(ISOLATED) tests.system.unattended --seed $(SEED) $(ARGS)
 
 test-power-cuts: $(STAMP) ## lose the page cache of a loop device after builds, installations and saves; needs root
 	$(LONG_PYTEST) --long test-power-cuts tests/system/power_cuts $(ARGS)

@@ -18,7 +18,7 @@ from ringrift_cluster.fleet.wheel import build_wheel_from_commit, build_wheel_fr
 from tests.system.nemesis import network
 from tests.system.unattended import checks
 from tests.system.unattended.faults import FaultInjector
-from tests.system.unattended.machines import ROOT, Site
+from tests.system.unattended.machines import ROOT, SYSTEM_PATH, Site
 from tests.system.unattended.observer import Observer
 from tests.system.unattended.record import Record
 from tests.system.unattended.workstation import Workstation
@@ -116,7 +116,9 @@ def main() -> int:
         (folder / name).mkdir()
         (folder / name / wheel.filename).write_bytes(wheel.data)
     command = [sys.executable, "-m", "tests.system.unattended", *sys.argv[1:], "--inside", str(folder)]
-    exit_code = subprocess.run([*NAMESPACES, *command], cwd=ROOT).returncode
+    # The private network makes the default ports safe to use, so the guard of the test isolation is not inherited.
+    variables = {"PATH": SYSTEM_PATH, "HOME": str(folder), "LANG": "C.UTF-8"}
+    exit_code = subprocess.run([*NAMESPACES, *command], cwd=ROOT, env=variables).returncode
     print(f"== failed; the logs are in {folder}" if exit_code else "== passed")
     if not exit_code and not args.keep:
         shutil.rmtree(folder)

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 WORKSTATION_ADDRESS = "10.0.0.250"
-SYSTEM_PATH = f"{sys.base_prefix}/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin"
+SYSTEM_PATH = f"{sys.base_prefix}/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
 #: Process 1 of a machine. The line with `keep` does what the manual's entry in the crontab does.
 BOOT_SCRIPT = """
 hostname {name}
