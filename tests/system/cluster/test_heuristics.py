@@ -22,7 +22,8 @@ def with_heuristic_selfplay() -> list[Any]:
     config = found[f"config/{KEY}"]
     stage = replace(config.selfplay.stage, params={"engine": "heuristic"})
     selfplay = replace(config.selfplay, stage=stage, games_per_job=20, ahead_games=0, stock=1)
-    training = replace(config.training, games_between=10**9)
+    # Automatic sizes would lengthen the jobs that are queued before the new weights.
+    training = replace(config.training, games_between=10**9, fixed_sizes=("games_per_job", "stock"))
     gate = replace(config.gate, baselines=(), groups_per_job=20)
     shown = {name: value for name, value in found.items() if not name.startswith("config/")}
     shown[f"config/{KEY}"] = replace(config, selfplay=selfplay, training=training, gate=gate)
