@@ -28,7 +28,7 @@ from executors.storage.limits import RateLimiter
 from executors.storage.node_watch import NodeWatch
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
-from statemachine.replica import Replica
+from statemachine.replica import STALE_VIEW_MS, Replica
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -136,7 +136,7 @@ def open_node_resources(
         limiter,
         object_store=object_store,
         timeouts=options.fetch_timeouts,
-        node_watch=NodeWatch(replica.live_state),
+        node_watch=NodeWatch(replica.live_state, lambda: replica.status().contact_age_ms > STALE_VIEW_MS),
         is_address_usable=lambda address: is_address_usable(replica.live_state(), address),
     )
     if blobs.pool is None:

@@ -19,14 +19,21 @@ CHECK_INTERVAL_S = 3.0
 class NodeWatch:
     """Watches the other nodes of this node's transfers. Use an instance from a single event loop."""
 
-    def __init__(self, read_state: Callable[[], State | None] = lambda: None) -> None:
+    def __init__(
+        self, read_state: Callable[[], State | None] = lambda: None, is_cut_off: Callable[[], bool] = lambda: False
+    ) -> None:
         self._read_state = read_state
+        self._is_cut_off = is_cut_off
         self._chunk_counts: Counter[str] = Counter()
 
     def is_unreliable(self, name: str) -> bool:
         state = self._read_state()
         node = state.peers.get(name) if state is not None else None
         return node is not None and not is_node_reliable(node)
+
+    def is_either_node_lost(self, name: str) -> bool:
+        """Return whether this node or the other node of a transfer has lost contact with the cluster."""
+        return self._is_cut_off() or self.is_unreliable(name)
 
     def record_chunk(self, name: str) -> None:
         """Record that data has moved. A node that has lost only its link to the leader can still transfer files."""

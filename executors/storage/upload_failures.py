@@ -47,6 +47,9 @@ class UploadFailures:
         if target in self._streaks and size_bytes >= self._streaks[target].refused_bytes:
             del self._streaks[target]
 
+    def forget_target(self, target: str) -> None:
+        self._streaks.pop(target, None)
+
     def find_failing_targets(self, now_s: float) -> dict[str, str]:
         """Return the last error for each target to which uploads keep failing."""
         streaks = sorted(self._find_recent_streaks(now_s).items())

@@ -14,7 +14,9 @@ from executors.storage.batches import fetch_small_files
 from executors.storage.fetch import ArtifactDownloader, FetchFailed
 from executors.storage.store import BlobStore
 from executors.storage.upload import Uploader, UploadFailed
+from executors.storage.upload_failures import FAILING_AFTER_S
 from statemachine.artifacts.replication import PlannedCopy
+from statemachine.commands.peers import ReportPeerConnection
 from statemachine.queries import ResolvedInput
 from tests.support.state_machine import given, join_node
 
@@ -72,6 +74,26 @@ async def test_an_upload_leaves_a_frozen_target(network: Network) -> None:
     copy = PlannedCopy(blobs.add(DATA), len(DATA), "model", *HOLDERS[0], sources=())
     with pytest.raises(UploadFailed):
         await Uploader(network.transfers).send(blobs.path_for_digest(DIGEST), copy)
+
+
+@pytest.mark.parametrize("lost_node", ["target", "sender", "neither"])
+async def test_only_failures_between_reachable_nodes_count_as_failing_uploads(tmp_path: Path, lost_node: str) -> None:
+    def refuse_connection(request: httpx.Request) -> httpx.Response:
+        raise httpx.ConnectError("refused")
+
+    cluster, now_s, is_outage = given(join_node("a")), 0.0, False
+    watch = node_watch.NodeWatch(lambda: cluster.state, lambda: is_outage and lost_node == "sender")
+    http = httpx.AsyncClient(transport=httpx.MockTransport(refuse_connection))
+    transfers = ArtifactDownloader(BlobStore(tmp_path), http, "me", node_watch=watch)
+    transfers.clock_s = lambda: now_s
+    copy = PlannedCopy(transfers.blobs.add(DATA), len(DATA), "model", *HOLDERS[0], sources=())
+    # One upload fails before the outage is detected, two fail during the outage, and one fails just afterwards.
+    for is_outage in (False, True, True, False):
+        cluster.apply_steps(ReportPeerConnection("a", 1, disconnected=is_outage and lost_node == "target"))
+        now_s += FAILING_AFTER_S
+        with pytest.raises(UploadFailed):
+            await Uploader(transfers).send(transfers.blobs.path_for_digest(DIGEST), copy)
+    assert list(transfers.upload_failures.find_failing_targets(now_s)) == (["a"] if lost_node == "neither" else [])
 
 
 async def test_a_suspect_node_is_left_only_when_it_is_silent(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
