@@ -203,7 +203,7 @@ def _wait_for_result_of_job(client: Client, job_id: str) -> None:
         for _ in range(RESULT_POLLS):
             if client.job(job_id).job.actual not in LIVE_JOB:
                 return
-            time.sleep(RESULT_POLL_INTERVAL_S)
+            time.sleep(RESULT_POLL_INTERVAL_S)  # The API has no request that waits for a job's result.
 
 
 def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:

@@ -43,7 +43,7 @@ class FaultInjector:
         self._record.outages.append(outage)
         machine.has_fault = True
         self._take_away(machine, kind)
-        time.sleep(absence_s)
+        time.sleep(absence_s)  # The duration is part of the fault, and the default timeouts need real time.
         outage.lost_until_s = self._read_clock()
         if kind == "replace":
             self._site.remove_machine(machine.name)

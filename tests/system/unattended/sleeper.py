@@ -30,7 +30,7 @@ def create_first_model(out: str) -> None:
 
 def play_games(out: str, games: str, model: str, seed: str) -> None:
     generation = read_generation(model)
-    time.sleep(int(games) * SECONDS_PER_GAME)
+    time.sleep(int(games) * SECONDS_PER_GAME)  # Automatic sizes need a duration that follows the number of games.
     Path(out, "games").write_text("".join(f"{generation} {seed} {number}\n" for number in range(int(games))))
 
 
@@ -40,7 +40,7 @@ def train_model(out: str, state: str, *game_files: str) -> None:
     training_count = int(counter.read_text().split()[1]) + 1 if counter.exists() else 1
     # Like a real trainer, this program changes its state before it has finished.
     counter.write_text(f"trainings {training_count} end\n")
-    time.sleep(SECONDS_PER_TRAINING)
+    time.sleep(SECONDS_PER_TRAINING)  # A fault can interrupt the job while its state is ahead of its model.
     write_model(out, training_count)
 
 
@@ -49,7 +49,7 @@ def play_match(player_a: str, player_b: str, games: str, seed: str) -> None:
     win_probability = 1 / (1 + 10 ** (-elo / 400))
     generator = random.Random(seed)
     win_count = sum(generator.random() < win_probability for _ in range(int(games)))
-    time.sleep(int(games) * SECONDS_PER_MATCH_GAME)
+    time.sleep(int(games) * SECONDS_PER_MATCH_GAME)  # The match occupies a slot without using the nodes' CPU time.
     print(f"{win_count} won, {int(games) - win_count} lost, 0 drawn")
 
 
