@@ -14,7 +14,7 @@ from pathlib import Path
 MODULE = "ringrift_cluster"
 #: The modules that a node imports before it is ready.
 IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", "tests.support.extensions", __name__]
-#: `fleet restore` starts nodes about ten times in a row, and each start takes 20 seconds on a busy machine.
+#: `fleet restore` starts several nodes one after another, which takes minutes on a busy machine.
 COMMAND_TIMEOUT_S = 600
 
 
