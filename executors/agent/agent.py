@@ -36,6 +36,7 @@ from executors.agent.departure import NodeShutdownCoordinator, require_ephemeral
 from executors.agent.events import AgentEvents
 from executors.agent.gpu_monitor import GpuMonitor
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
+from executors.agent.maintenance import NodeMaintenance
 from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.node_programs import ProgramFailureTracker
 from executors.agent.reconcile import (
@@ -48,21 +49,14 @@ from executors.agent.reconcile import (
 )
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
-from executors.agent.runner.steps.losses import record_losses
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.self_check import SelfCheck
 from executors.agent.state_db import StateDbError
-from executors.engines.learner_libraries import list_missing_libraries
-from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
-from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import GpuScanner, GpuScannerWithTimeout, NvmlScanner
-from executors.tracking import recorder
-from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
-from statemachine.types import NotReadyCode
 
 log = logging.getLogger(__name__)
 
@@ -74,8 +68,6 @@ PAUSE_FACTOR = 9
 MIN_PAUSE_S = 0.02
 #: The duration of a pass includes any time for which the machine was frozen or asleep.
 MAX_PAUSE_S = 2.0
-#: Intervals for reading the loss values of training jobs and for checking one old loss file.
-LOSS_POLL_INTERVAL_S, LOSS_REPAIR_INTERVAL_S = 3.0, 60.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
 CANCELLED_CLOSE_S = 5.0
 
@@ -117,7 +109,6 @@ class Agent:
         self.options = resources.options
         self.gpus: GpuScanner = GpuScannerWithTimeout(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
         self.logs = JobLogReader(resources.data_dir)
-        self._idle_gpus = GpuIdleTracker()
         self._replica = resources.replica
         self._clock = resources.clock
         self._halt = asyncio.Event()
@@ -139,6 +130,19 @@ class Agent:
         self.departure = NodeShutdownCoordinator(
             resources, runtime, self.heartbeat, self.runners, self.storage, self._start_limits
         )
+        self._maintenance = NodeMaintenance(
+            resources=resources,
+            runtime=runtime,
+            events=events,
+            node=self.node,
+            gpu_monitor=self.gpu_monitor,
+            self_check=self.self_check,
+            start_limits=self._start_limits,
+            runners=self.runners,
+            heartbeat=self.heartbeat,
+            departure=self.departure,
+            logs=self.logs,
+        )
         self._subscribe_to_events()
         if resources.store.projects is not None:
             resources.store.projects.protect_builds_in_use(
@@ -148,7 +152,7 @@ class Agent:
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)
         self.events.gpus_freed.subscribe(self.runners.record_job_finished_on_gpus)
-        self.events.program_failed.subscribe(self._add_program_status_to_heartbeat)
+        self.events.program_failed.subscribe(self._maintenance.add_program_status_to_heartbeat)
         if isinstance(self.storage, SshHostStorage):
             self.events.files_registered.subscribe(self.storage.queue_files_for_gateway)
 
@@ -259,10 +263,10 @@ class Agent:
             self._watch_cluster_state(),
             self._run_self_check_and_reconcile_loop(),
             self.heartbeat.run(),
-            self._run_maintenance_loop(),
+            self._maintenance.run(),
             self.storage.run(),
             self.departure.watch_for_preemption(),
-            self._record_training_losses(),
+            self._maintenance.record_training_losses(),
         )
 
     async def _kill_leftover_processes(self) -> None:
@@ -372,79 +376,6 @@ class Agent:
         logged_actions = [action for action in actions if action.kind is not ActionKind.FORGET]
         if logged_actions:
             log.info("event=pass index=%d did=%s", index, _summarize_actions(logged_actions))
-
-    # --- Maintenance ---
-
-    def _choose_not_ready_reason(
-        self, disk_error: str, secrets_error: str, view_error: str
-    ) -> tuple[str, NotReadyCode]:
-        """Return the most important reason why the node accepts no jobs. The text is empty if the node is ready."""
-        fault = secrets_error or self.self_check.not_ready_reason or view_error
-        reasons = (
-            self.departure.find_departure_reason(),
-            (disk_error, NotReadyCode.OTHER),
-            self.departure.find_scheduled_refusal(),
-        )
-        return next(((text, code) for text, code in reasons if text), (fault, NotReadyCode.OTHER))
-
-    async def _run_maintenance_loop(self) -> None:
-        while True:
-            if not self.resources.identity.store_peer:  # An SSH host has another interpreter.
-                self.heartbeat.missing_libraries = await self.resources.run_in_disk_pool(list_missing_libraries)
-            await asyncio.sleep(self.options.upkeep_every_s)
-            facts = await self.node.collect_facts(self.runners.job_ids_by_gpu())
-            self.heartbeat.load = self.node.load
-            self._update_gpu_idle_times()
-            secrets_error = await self.resources.run_in_disk_pool(
-                secrets_file.describe_secrets_file_error, self.options.program_env_file
-            )
-            view_error = self._start_limits.describe_stale_cluster_view()
-            not_ready, not_ready_code = self._choose_not_ready_reason(facts.not_ready, secrets_error[:256], view_error)
-            if (state := self._replica.live_state()) is not None:
-                self.runtime.program_failures.allow_refetch_from_new_sources(state)
-                templates = {**state.templates(), **state.index.pinned_templates}
-                await self.resources.run_in_disk_pool(self.runtime.program_failures.clear_resolved_failures, templates)
-            self.heartbeat.gpu_sharing = self.gpu_monitor.gpu_sharing
-            self.heartbeat.not_ready_code = not_ready_code
-            self._start_limits.reported_view_reason = view_error
-            self.heartbeat.update_facts(replace(facts, not_ready=not_ready), self._build_program_status())
-            active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
-            await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)
-            self.events.reconcile_requested.set()
-
-    def _update_gpu_idle_times(self) -> None:
-        running = {
-            runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is LocalJobPhase.RUNNING
-        }
-        limit_s = self.runtime.timing.gpu_idle_ms / 1000
-        self._idle_gpus.update(self.gpu_monitor.telemetry, running, self._clock.boot_s(), limit_s)
-        if self._replica.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
-            self.heartbeat.idle_gpus = self._idle_gpus.overdue
-
-    async def _record_training_losses(self) -> None:
-        """Record the loss values of running training jobs, and repair old loss files one at a time."""
-        last_repair_s = self._clock.boot_s()
-        repair_steps = recorder.repair_idle_event_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
-        while True:
-            await self._clock.sleep(LOSS_POLL_INTERVAL_S)
-            for runner in [runner for runner in self.runners.values() if runner.is_alive]:
-                await record_losses(runner)
-            if self._clock.boot_s() - last_repair_s >= LOSS_REPAIR_INTERVAL_S:
-                last_repair_s = self._clock.boot_s()
-                await self.resources.run_in_disk_pool(next, repair_steps)
-
-    def _add_program_status_to_heartbeat(self) -> None:
-        self.heartbeat.update_facts(self.heartbeat.facts, self._build_program_status())
-
-    def _build_program_status(self) -> dict[str, str]:
-        """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
-        if self._replica.feature_level < PROGRAM_STATUS:
-            return {}
-        projects = self.resources.store.projects
-        ready = projects.built_version_digests if projects is not None else ()
-        return self.runtime.program_failures.list_current_failures(self._clock.boot_s()) | dict.fromkeys(
-            sorted(ready), ""
-        )
 
 
 def _create_storage_service(resources: NodeResources) -> StorageService | SshHostStorage:

@@ -1,4 +1,4 @@
-"""An agent's periodic maintenance: measuring node resources and deleting old files."""
+"""Measures the resources of an agent's machine, and deletes its old files."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ for step in (2, 3):
 def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr("executors.agent.maintenance.LOSS_POLL_INTERVAL_S", 0.05)
 
     def steps() -> list[int]:
         return [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")]
