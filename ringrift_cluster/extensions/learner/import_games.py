@@ -30,6 +30,7 @@ from ringrift_cluster.extensions.learner.record_converter import Converter, Lear
 #: The extensions of the files that are taken from a directory.
 _SUFFIXES = (*RECORD_SUFFIXES, ".sgfs", SHARD_SUFFIX)
 _OTHER_FILES = "files of other types"
+_OTHER_DIRECTORIES = "directories that are unreadable or above the given one"
 _MAX_NAME_LENGTH = 200
 #: These paths mean another file in the converter's process.
 _DESCRIPTOR_PATHS = ("/dev/stdin", "/dev/fd", "/proc/self/fd")
@@ -152,7 +153,7 @@ def _import_records(
     results = []
     for source, report in zip(sources, reports, strict=True):
         for file in source.ignored_files:
-            report.count_skipped(_OTHER_FILES, str(file))
+            report.count_skipped(_OTHER_DIRECTORIES if os.path.isdir(file) else _OTHER_FILES, str(file))
         # The cluster had counted the games of a lost file before.
         restored_games = min(uncounted_games, report.games)
         uncounted_games -= restored_games

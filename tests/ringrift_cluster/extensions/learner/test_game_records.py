@@ -14,7 +14,7 @@ from executors.workloads import shards
 from ringrift_cluster.api.routes import removals
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
-from ringrift_cluster.extensions.learner import game_trials, record_converter
+from ringrift_cluster.extensions.learner import game_trials, import_games, record_converter
 from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.schema.artifacts import Artifact
 from tests.ringrift_cluster.extensions.learner.test_game_module import Cluster
@@ -88,8 +88,8 @@ def test_linked_directories_are_read_once_and_pipes_are_refused_unread(cluster: 
         pipe, club, descriptor = cluster.run("games", "add", "game", *paths)["files"]
     assert (pipe["games"], club["games"], descriptor["games"]) == (0, 2, 1)
     assert "pipe" in pipe["reason"]
-    assert club["left_out"] == {"unreadable files": 1, "files of other types": 1}
-    assert Path(club["examples"]["files of other types"]).name == "up"
+    assert club["left_out"] == {"unreadable files": 1, import_games._OTHER_DIRECTORIES: 1}
+    assert Path(club["examples"][import_games._OTHER_DIRECTORIES]).name == "up"
 
 
 @pytest.mark.parametrize("level", [IMPORT_QUEUES - 1])
