@@ -10,6 +10,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, QueueGames
 from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
 from statemachine.commands.checkpoints import SaveCheckpoint2
+from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob, ReinstateJob, SaveCheckpoint
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.plans import PlanStatus
@@ -134,6 +135,10 @@ class FileOracle:
                 for output in job.outputs:
                     if output.kind == "games":
                         self._played[output.digest] = PlayedFile(job.config, output.counts["games"], model)
+            case DeleteResource(resource=resource):
+                # A new config of the same name starts without games.
+                files = self._played.items()
+                self._played = {digest: file for digest, file in files if f"config/{file.config}" != resource}
             case QueueGames(digest=digest):
                 self._unread_imports.add(digest)
             case RegisterOrphan(digest=digest) if digest in self._played:

@@ -46,6 +46,8 @@ class ProgressOracle:
         self._training_ms: Counter[str] = Counter()
         #: The time for which all these jobs have run. A fault can make a job repeat the work of an earlier attempt.
         self._attempts_ms: Counter[str] = Counter()
+        #: The configs that have had several branches at once since their last model.
+        self._slowed_by_branches: set[str] = set()
         #: The selected code version of each config that has reached its generation limit.
         self._versions_at_limit: dict[str, str] = {}
         world.cluster.observers.append(self._check_registration)
@@ -60,6 +62,7 @@ class ProgressOracle:
 
     def _observe_head(self, key: str, _model: str) -> None:
         del self._played_ms[key], self._training_ms[key], self._attempts_ms[key]
+        self._slowed_by_branches.discard(key)
 
     def _observe_cancellation(self, command: Command) -> None:
         """A user who cancels a training item that has started discards its progress."""
@@ -105,6 +108,8 @@ class ProgressOracle:
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
             self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
+            if self._has_several_branches(key):
+                self._slowed_by_branches.add(key)
             excused_at_ms = max(self._explained_at_ms[key], self._training.overtaken_at_ms.get(key, 0))
             silent_since_ms = max(excused_at_ms, self._training.trained_at_ms.get(key, 0))
             if self._lacks_machine(key):
@@ -147,13 +152,15 @@ class ProgressOracle:
             training_ms = max(training_ms, self._attempts_ms[key] - USUAL_MINUTES * MINUTE_MS)
         return min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
 
+    def _has_several_branches(self, key: str) -> bool:
+        branches = self._world.state.index.branches.get(key, {}).values()
+        return sum(not branch.finished_at_ms for branch in branches) >= 2
+
     def _lacks_share_for_generation(self, key: str) -> bool:
         """Return whether a config with a grown generation or several branches plays, but has had too little time."""
         state = self._world.state
         has_grown = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
-        branches = state.index.branches.get(key, {}).values()
-        is_slowed_by_branches = sum(not branch.finished_at_ms for branch in branches) >= 2
-        if not (has_grown or is_slowed_by_branches) or self._played_ms[key] > MAX_PLAYING_MS:
+        if not (has_grown or key in self._slowed_by_branches) or self._played_ms[key] > MAX_PLAYING_MS:
             return False
         files = (state.artifacts[digest] for _, digest in state.index.artifacts.get(("games", key), ()))
         return any(state.now_ms - file.created_at_ms < HOUR_MS for file in files)
