@@ -15,7 +15,8 @@ _MIN_WRAP_WIDTH = 20
 _MAX_OPEN_CHARACTERS = 20_000
 #: One word of a label or of a row number, as in `Game 1:` or `12,`.
 _LABEL_WORD = re.compile(r'[^\s,;:"]*[\s,;:"]+')
-_MAX_LABEL_WORDS = 4
+#: A label can name the players and the event. Each word costs one attempt to read the rest of the line.
+_MAX_LABEL_WORDS = 32
 #: Fewer moves after a label could be a number in a title.
 _MIN_LABELLED_MOVES = 5
 

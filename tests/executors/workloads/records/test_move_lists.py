@@ -114,6 +114,17 @@ def test_no_part_of_a_wrapped_game_with_a_label_is_stored(tmp_path: Path, rules:
     assert set(import_content(tmp_path, rules, content).lines) <= set(games)
 
 
+@pytest.mark.parametrize("rules", [FOUR, GO])
+@pytest.mark.parametrize(
+    "label", ["White Player vs Black Player:", "Spring Open, final round, first team v second team;"]
+)
+def test_no_part_of_a_wrapped_game_with_a_long_label_is_stored(tmp_path: Path, rules: str, label: str) -> None:
+    for game in list_games(rules)[:10]:
+        words = game.split()
+        content = f"{label} {' '.join(words[:6])}\n{' '.join(words[6:])}"
+        assert set(import_content(tmp_path, rules, content).lines) <= {game}
+
+
 @pytest.mark.parametrize("size", [5, 10])
 def test_moves_in_groups_are_not_columns(tmp_path: Path, size: int) -> None:
     games = list_games(FOUR)
