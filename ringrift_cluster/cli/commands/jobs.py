@@ -179,6 +179,8 @@ def print_job_log(
     is_following_item = follow and job_id != name
     if rank is not None:
         job_id = _find_gang_job_id_by_rank(call.client, job_id, rank)
+    if follow:
+        _wait_for_log_of_job(call.client, job_id)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _is_stdout_a_terminal()
     with _stream_stderr_in_background(call, job_id, enabled=follow_both):
@@ -195,6 +197,23 @@ def print_job_log(
         print_text(f"ringrift-node: {job_id} has printed nothing to {stream or 'stdout'}{advice}", err=True)
     if is_following_item:
         _report_failed_job(call.client, job_id, name)
+
+
+def _wait_for_log_of_job(client: Client, job_id: str) -> None:
+    """Block while a job is assigned to a node that has not created its log yet."""
+    while _is_job_about_to_start(client, job_id):
+        with suppress(NotFound):
+            b"".join(client.job_log(job_id, tail=0))
+            return
+        time.sleep(QUEUE_POLL_INTERVAL_S)  # The API has no request that waits for a log.
+
+
+def _is_job_about_to_start(client: Client, job_id: str) -> bool:
+    try:
+        job = client.job(job_id).job
+    except ClientError:
+        return False  # The log can outlive the record of its job.
+    return not job.claim and job.actual in (Actual.PENDING, Actual.STARTING)
 
 
 def _wait_for_result_of_job(client: Client, job_id: str) -> None:

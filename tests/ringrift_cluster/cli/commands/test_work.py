@@ -13,11 +13,13 @@ from click.testing import CliRunner
 from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import jobs as job_commands
-from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
-from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND
+from statemachine.commands.jobs import FailJob, ReleaseJob, ReportJob, RestartJob
+from statemachine.commands.work import AddWork, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.types import Needs
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
+from tests.support.state_machine import join_node
 
 
 def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: FakeVoter) -> None:
@@ -138,6 +140,30 @@ def test_following_the_log_of_an_item_waits_for_its_queued_retry(
     assert voter.machine.state.work["w1"].status == "pending"
     assert cli("logs", "w1") == cli("logs", "w1.1", "-f") == "attempt 1\n"
     assert cli("logs", "w1", "-f") == ("attempt 1\n" if outcome == "cancelled" else "attempt 2\n")
+
+
+@pytest.mark.parametrize("name", ["w1", "w1.1"])
+@pytest.mark.parametrize("is_started", [True, False])
+def test_following_the_log_of_an_assigned_job_waits_for_its_node(
+    cli: Any, voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, is_started: bool
+) -> None:
+    def end_wait(seconds: float) -> None:
+        if not is_started:
+            voter.commit_commands(ReleaseJob("w1.1", 1, "the node is stopping"))
+            return
+        folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-1"
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "stdout.log").write_text("one\n")
+        (folder / "exit.json").write_text("{}")
+
+    node = voter.status().node_id
+    cli("settings", "set", "template/echo", '{"argv": ["echo"]}')
+    voter.commit_commands(join_node(node), AddWork("w1", "misc", template="echo"), PlaceWork("w1", node, 1))
+    monkeypatch.setattr(job_commands, "time", SimpleNamespace(sleep=end_wait))
+    if is_started:
+        assert cli("logs", name, "-f") == "one\n"
+    else:
+        cli("logs", name, "-f", code=EXIT_NOT_FOUND)
 
 
 def test_a_failure_that_is_reported_after_the_end_of_the_log_is_shown(
