@@ -202,6 +202,11 @@ class ArtifactDownloader:
     #: The addresses of the holders that have sent a file and have not been unreachable since.
     working_addresses: set[str] = field(default_factory=set)
 
+    def find_failing_uploads(self) -> dict[str, str]:
+        """Return the last error for each target to which uploads keep failing, although both nodes are reachable."""
+        self.upload_failures.forget_lost_targets(self.node_watch.is_either_node_lost)
+        return self.upload_failures.find_failing_targets(self.clock_s())
+
     def is_copy_excluded(self, digest: str, holder: str) -> bool:
         """Return whether a holder recently sent a corrupt copy of this file."""
         return self._excluded_until_s.get((digest, holder), 0.0) > self.clock_s()

@@ -120,10 +120,7 @@ class Uploader:
 
     def _record_failure(self, target: str, message: str) -> None:
         self._transfers.backoff.record_failure(target)
-        if self._transfers.node_watch.is_either_node_lost(target):
-            # A lost node has an alert of its own. These failures would keep a second alert active after its return.
-            self._transfers.upload_failures.forget_target(target)
-        else:
+        if not self._transfers.node_watch.is_either_node_lost(target):
             self._transfers.upload_failures.record_failure(target, message, self._transfers.clock_s())
 
     async def _send_chunks(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from executors.storage.limits import PeerBackoff
@@ -47,8 +48,9 @@ class UploadFailures:
         if target in self._streaks and size_bytes >= self._streaks[target].refused_bytes:
             del self._streaks[target]
 
-    def forget_target(self, target: str) -> None:
-        self._streaks.pop(target, None)
+    def forget_lost_targets(self, is_lost: Callable[[str], bool]) -> None:
+        """A lost node has an alert of its own. These failures would keep a second alert active after its return."""
+        self._streaks = {target: streak for target, streak in self._streaks.items() if not is_lost(target)}
 
     def find_failing_targets(self, now_s: float) -> dict[str, str]:
         """Return the last error for each target to which uploads keep failing."""

@@ -152,7 +152,7 @@ class StorageService:
             waiting=self.replicator.waiting,
             last_error=self._last_error or (self.audit.last_error if self.audit else ""),
             orphans=self.orphans.counts,
-            failing_uploads=transfers.upload_failures.find_failing_targets(transfers.clock_s()),
+            failing_uploads=transfers.find_failing_uploads(),
         )
 
     def will_fetch(self, digest: str) -> bool:

@@ -87,13 +87,27 @@ async def test_only_failures_between_reachable_nodes_count_as_failing_uploads(tm
     transfers = ArtifactDownloader(BlobStore(tmp_path), http, "me", node_watch=watch)
     transfers.clock_s = lambda: now_s
     copy = PlannedCopy(transfers.blobs.add(DATA), len(DATA), "model", *HOLDERS[0], sources=())
-    # One upload fails before the outage is detected, two fail during the outage, and one fails just afterwards.
-    for is_outage in (False, True, True, False):
+    # Two uploads fail during the outage, and one fails just afterwards.
+    for is_outage in (True, True, False):
         cluster.apply_steps(ReportPeerConnection("a", 1, disconnected=is_outage and lost_node == "target"))
         now_s += FAILING_AFTER_S
         with pytest.raises(UploadFailed):
             await Uploader(transfers).send(transfers.blobs.path_for_digest(DIGEST), copy)
-    assert list(transfers.upload_failures.find_failing_targets(now_s)) == (["a"] if lost_node == "neither" else [])
+    assert list(transfers.find_failing_uploads()) == (["a"] if lost_node == "neither" else [])
+
+
+@pytest.mark.parametrize("lost_node", ["target", "sender"])
+def test_an_outage_without_an_upload_ends_the_failures(tmp_path: Path, lost_node: str) -> None:
+    cluster, is_outage = given(join_node("a")), False
+    watch = node_watch.NodeWatch(lambda: cluster.state, lambda: is_outage and lost_node == "sender")
+    transfers = ArtifactDownloader(BlobStore(tmp_path), httpx.AsyncClient(), "me", node_watch=watch)
+    transfers.clock_s = lambda: FAILING_AFTER_S
+    for failure_s in (0, FAILING_AFTER_S):
+        transfers.upload_failures.record_failure("a", "refused", failure_s)
+    assert list(transfers.find_failing_uploads()) == ["a"]
+    for is_outage in (True, False):
+        cluster.apply_steps(ReportPeerConnection("a", 1, disconnected=is_outage and lost_node == "target"))
+        assert not transfers.find_failing_uploads()
 
 
 async def test_a_suspect_node_is_left_only_when_it_is_silent(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from executors.agent.artifacts.awaited_files import AwaitedFileTracker
 from executors.agent.artifacts.copy_queue import CopyQueue
 from executors.storage.active_uploads import ActiveUpload
+from executors.storage.node_watch import NodeWatch
 from executors.storage.upload_failures import FORGET_AFTER_S, UploadFailures
 from executors.storage.waiting_jobs import TransferPosition, WaitingJobs
 from executors.types import StorageStatus
@@ -94,6 +95,7 @@ class NodeCopies:
         return self._world.now_ms / 1_000
 
     def _build_status(self) -> StorageStatus:
+        self._upload_failures.forget_lost_targets(NodeWatch(lambda: self._world.state).is_either_node_lost)
         return StorageStatus(failing_uploads=self._upload_failures.find_failing_targets(self._read_clock_s()))
 
     def send(self, flow: Flow) -> Delivery:
