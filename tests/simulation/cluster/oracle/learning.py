@@ -12,6 +12,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
+from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.trends import get_trend
 from statemachine.origins import get_test_origin
 from statemachine.query_results import Alarm
@@ -116,6 +117,8 @@ class LearningOracle:
         champion = state.models.get(state.index.champions.get(key, ""))
         if champion is None or model not in state.models or not self._follows_newest_model(key):
             return ""
+        if not has_played_gating_games(state, model):
+            return ""  # The games that showed the model to be sound were voided.
         is_ahead = champion.digest in self._iter_ancestors(model)
         return model if is_ahead and self._return_counts[model] < MAX_RETURNS else ""
 

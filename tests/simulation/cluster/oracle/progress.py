@@ -162,6 +162,8 @@ class ProgressOracle:
         has_grown = state.configs()[key].training.games_between > state.stored_configs[key].training.games_between
         if not (has_grown or key in self._slowed_by_branches) or self._played_ms[key] > MAX_PLAYING_MS:
             return False
+        if self._measure_use_of_share(key):
+            return True
         files = (state.artifacts[digest] for _, digest in state.index.artifacts.get(("games", key), ()))
         return any(state.now_ms - file.created_at_ms < HOUR_MS for file in files)
 
