@@ -9,7 +9,7 @@ from itertools import pairwise
 from statistics import median
 from typing import NamedTuple
 
-from tests.system.unattended.record import CONFIGS, STARTER, Outage, Record, Sample, Usage
+from tests.system.unattended.record import CONFIGS, SLEEPER, STARTER, Outage, Record, Sample, Usage
 
 MAX_STANDSTILL_S = 120
 #: Self-play alone is no progress. Generations lengthen as a config matures, so this limit is much longer.
@@ -20,6 +20,8 @@ DETECTION_S = 60
 VOTER_DETECTION_S = 15
 #: Alerts about the strength of the models, which no fact on the machines can refute.
 LEARNING_ALERTS = frozenset({"not_learning", "regression", "strength_falling", "rolled_back", "collapse"})
+#: The alerts that the loss or the replacement of one machine can justify.
+OUTAGE_ALERTS = frozenset({"node_missing", "node_unreachable", "not_ready", "under_replicated_models", "voter_silent"})
 NODE_COUNT, VOTER_COUNT = 6, 3
 #: A younger node process is still filling its caches and its Raft log.
 MIN_NODE_AGE_S = 1800
@@ -50,11 +52,23 @@ def list_program_times(record: Record, config: str, stage: str = "") -> list[flo
     ]
 
 
+def _list_result_times(record: Record, config: str) -> list[float]:
+    """Return the times at which a config had new games or a new model, and the ends of the observation."""
+    results = [(sample.end_s, sample.configs[config]) for sample in record.samples if config in sample.configs]
+    times_s = [
+        at_s
+        for (_, earlier), (at_s, later) in pairwise(results)
+        if later.games > earlier.games or later.generations > earlier.generations
+    ]
+    return [record.samples[0].end_s, *times_s, record.samples[-1].end_s]
+
+
 def list_standstills(record: Record) -> Iterator[Gap]:
-    """Yield the periods in which a config ran no program, or waited for the restart of its interrupted trainer."""
+    """Yield the periods in which a config ran no program, had no result, or waited for its interrupted trainer."""
     end_s = record.activities[-1].at_s
     for config in CONFIGS:
         yield from list_gaps([*(list_program_times(record, config) or [0]), end_s], f"{config} ran no program")
+        yield from list_gaps(_list_result_times(record, config), f"{config} stored no games and no model")
         training_times_s = list_program_times(record, config, "training")
         for outage in record.outages:
             if _interrupts_trainer(record, outage, config):
@@ -108,6 +122,8 @@ def check_champions_and_states(record: Record) -> Iterator[str]:
                 yield f"{subject} has returned to the state of g{config.state_generation}"
             known_champions[name] = config.champions
             known_trainings[name] = config.state_generation
+    if not known_trainings.get(SLEEPER):
+        yield f"{SLEEPER} has no training state at the end"
 
 
 def check_status(record: Record) -> Iterator[str]:
@@ -115,8 +131,26 @@ def check_status(record: Record) -> Iterator[str]:
     for sample in record.samples:
         for problem in _find_false_statements(record, sample, program_times_s):
             yield f"minute {sample.start_s / 60:.1f}: {problem}"
+    for earlier, later in pairwise(record.samples):
+        for problem in _find_false_rows(earlier, later):
+            yield f"minute {later.start_s / 60:.1f}: {problem}"
     for kind, sentence in record.samples[-1].alerts:
         yield f"the alert {kind} remains at the end: {sentence}"
+
+
+def _find_false_rows(earlier: Sample, later: Sample) -> Iterator[str]:
+    """The command of a sample runs after the state was read for the previous sample, and before it is read again."""
+    for name in earlier.configs.keys() & later.configs.keys():
+        before, after = earlier.configs[name], later.configs[name]
+        row = re.search(rf"^{name} +g(\d+) .*? ([\d,]+)  [a-z]", later.text, re.MULTILINE)
+        if row is None:
+            if before.champions:
+                yield f"`status` shows no champion of {name}"
+            continue
+        if not before.champion_generation <= int(row[1]) <= after.champion_generation:
+            yield f"the champion of {name} is g{after.champion_generation}, but `status` says: {row[0]}"
+        if not before.games <= int(row[2].replace(",", "")) <= after.games:
+            yield f"{name} has {after.games} games, but `status` says: {row[0]}"
 
 
 def _find_false_statements(record: Record, sample: Sample, program_times_s: dict[str, list[float]]) -> Iterator[str]:
@@ -131,9 +165,10 @@ def _find_false_statements(record: Record, sample: Sample, program_times_s: dict
         counts = (alive_nodes, all_nodes, heard_voters, all_voters)
         if health != "healthy" or counts != (NODE_COUNT, NODE_COUNT, VOTER_COUNT, VOTER_COUNT):
             yield f"all machines work, but `status` says: {summary[0]}"
-        for kind, sentence in sample.alerts:
-            if kind not in LEARNING_ALERTS:
-                yield f"all machines work, but there is the alert {kind}: {sentence}"
+    justified_alerts = LEARNING_ALERTS | OUTAGE_ALERTS if outages else LEARNING_ALERTS
+    for kind, sentence in sample.alerts:
+        if kind not in justified_alerts:
+            yield f"no fault explains the alert {kind}: {sentence}"
     for outage in outages:
         detected_s = outage.start_s + (VOTER_DETECTION_S if outage.is_voter else DETECTION_S)
         if not detected_s <= sample.start_s <= sample.end_s < outage.lost_until_s:
@@ -176,7 +211,10 @@ def list_growths(record: Record) -> Iterator[Growth]:
 
 
 def check_resources(record: Record) -> Iterator[str]:
-    for machine, resource, earlier, later in list_growths(record):
+    growths = list(list_growths(record))
+    if not growths and record.samples[-1].end_s - record.fleet_ready_s > 2 * MIN_NODE_AGE_S:
+        yield "no node process has lived long enough to judge its resources; use another seed"
+    for machine, resource, earlier, later in growths:
         share, amount = MAX_GROWTH[resource]
         if later - earlier > max(share * earlier, amount):
             yield f"{resource} of {machine} keeps growing, from {earlier:.0f} to {later:.0f}"

@@ -86,8 +86,7 @@ class Observer:
             with self._connect() as client:
                 status = client.status()
                 rows = client.overview().configs
-                models = client.dump("models").tables["models"]
-                periods = client.dump("champion_periods").tables["champion_periods"]
+                tables = {name: client.dump(name).tables[name] for name in ("champion_periods", "models", "totals")}
         except ClientError as error:
             return Sample(start_s, self._read_clock(), result.stdout, error=str(error))
         return Sample(
@@ -96,7 +95,7 @@ class Observer:
             result.stdout,
             leader=status.leader_id or "",
             alerts=tuple((alert.kind, alert.sentence) for alert in status.alarms),
-            configs={row.config: self._inspect_config(row.config, row.state, models, periods) for row in rows},
+            configs={row.config: self._inspect_config(row.config, row.state, tables) for row in rows},
             usages=tuple(filter(None, map(measure_node, self._site.list_sound_machines()))),
         )
 
@@ -105,7 +104,8 @@ class Observer:
         token = files.operator_token_path.read_text().strip()
         return Client(files.read_api_addresses(), token=token, ca=files.ca_cert_path)
 
-    def _inspect_config(self, config: str, state: str, models: dict[str, Any], periods: dict[str, Any]) -> ConfigSample:
+    def _inspect_config(self, config: str, state: str, tables: dict[str, Any]) -> ConfigSample:
+        models, periods = tables["models"], tables["champion_periods"]
         own_periods = sorted((row["number"], row["model"]) for row in periods.values() if row["config"] == config)
         champions = tuple(model for _, model in own_periods)
         own_models = [row for row in models.values() if row["config"] == config]
@@ -116,6 +116,8 @@ class Observer:
             generations=max((row["generation"] for row in own_models), default=0),
             champions=champions,
             has_champion_file=bool(champions and self._read_stored_file(champions[-1])),
+            champion_generation=models[champions[-1]]["generation"] if champions else 0,
+            games=tables["totals"].get(config, {}).get("games", 0),
             state_generation=state_generation,
             state_trainings=self._count_trainings(state_digest) if state_digest else 0,
         )

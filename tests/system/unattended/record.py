@@ -56,6 +56,9 @@ class ConfigSample(Struct, frozen=True):
     champions: tuple[str, ...]
     #: Whether a machine without a fault has an intact file of the champion.
     has_champion_file: bool
+    champion_generation: int
+    #: All games that the config has played.
+    games: int
     #: The generation of the newest model that has a training state, and the number of training jobs that the file of
     #: that state has counted. The number is None if no machine without a fault has the file.
     state_generation: int = 0

@@ -22,18 +22,23 @@ from tests.system.unattended.record import (
 )
 
 END_S, LOSS_S, RETURN_S = 2400, 600, 800
-HEALTHY = "Cluster    healthy: 6 of 6 nodes, 3 of 3 voters"
-DEGRADED = "Cluster    degraded: 5 of 6 nodes, 2 of 3 voters"
+HEALTHY = "healthy: 6 of 6 nodes, 3 of 3 voters"
+DEGRADED = "degraded: 5 of 6 nodes, 2 of 3 voters"
+
+
+def format_status(summary: str, games: int, champion: str = "g1") -> str:
+    rows = (f"{config}  {champion}  1,413  +1,114  {games:,}  training" for config in CONFIGS)
+    return "\n".join([f"Cluster    {summary}", *rows])
 
 
 def build_sample(at_s: int) -> Sample:
     generation = at_s // 100
-    config = ConfigSample("running", generation, ("g0", "g1"), True, generation, generation)
+    config = ConfigSample("running", generation, ("g0", "g1"), True, 1, at_s, generation, generation)
     usage = Usage("voter-1", pid=7, memory_bytes=100 << 20, open_files=30, threads=9, processes=6)
     configs = dict.fromkeys(CONFIGS, config)
-    sample = Sample(at_s, at_s + 1, HEALTHY, leader="voter-1", configs=configs, usages=(usage,))
+    sample = Sample(at_s, at_s + 1, format_status(HEALTHY, at_s), leader="voter-1", configs=configs, usages=(usage,))
     if LOSS_S <= at_s < RETURN_S:
-        return replace(sample, text=DEGRADED, alerts=(("voter_silent", "voter-2 is unreachable"),))
+        return replace(sample, text=format_status(DEGRADED, at_s), alerts=(("voter_silent", "voter-2 is unreachable"),))
     return sample
 
 
@@ -92,6 +97,25 @@ def test_programs_without_new_models_are_no_progress() -> None:
     assert len(list(checks.check_progress(record))) == 1
 
 
+def test_programs_without_results_stand_still() -> None:
+    record = build_sound_record()
+    change_sleeper(record, 1000, 1130, generations=10, games=1000)
+    assert len(list(checks.check_progress(record))) == 1
+
+
+def test_a_project_with_state_must_store_a_state() -> None:
+    record = build_sound_record()
+    change_sleeper(record, 0, END_S, state_generation=0, state_trainings=0)
+    assert len(list(checks.check_champions_and_states(record))) == 1
+
+
+@pytest.mark.parametrize(("games", "champion"), [(900, "g1"), (1100, "g1"), (1000, "g0"), (1000, "g2"), (1000, "-")])
+def test_a_false_champion_or_number_of_games_is_found(games: int, champion: str) -> None:
+    record = build_sound_record()
+    change_samples(record, 1000, 1001, lambda sample: replace(sample, text=format_status(HEALTHY, games, champion)))
+    assert len(list(checks.check_status(record))) == len(CONFIGS)
+
+
 @pytest.mark.parametrize(
     "values",
     [
@@ -117,11 +141,12 @@ def test_the_champions_of_the_previous_release_must_survive() -> None:
 @pytest.mark.parametrize(
     ("at_s", "values"),
     [
-        (700, {"text": HEALTHY}),
+        (700, {"text": format_status(HEALTHY, 700)}),
         (700, {"leader": "voter-2"}),
         (700, {"alerts": ()}),
+        (700, {"alerts": (("voter_silent", "voter-2 is unreachable"), ("stalled", ""))}),
         (700, {"error": "no node responds"}),
-        (1000, {"text": DEGRADED}),
+        (1000, {"text": format_status(DEGRADED, 1000)}),
         (1000, {"alerts": (("stalled", ""),)}),
         (END_S - 20, {"alerts": (("not_learning", ""),)}),
     ],
