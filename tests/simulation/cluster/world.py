@@ -29,6 +29,8 @@ class World:
         self.rng = rng
         #: The time outside the cluster. Unlike the cluster clock, a restore does not set it back.
         self.now_ms = 0
+        #: Whether the command that observers receive comes from `request`, and not from a controller or a node.
+        self.is_serving_user = False
         self.findings = Findings(lambda: self.now_ms)
         self.cluster = SimulatedCluster(rng, self.findings, level)
         #: The machines that exist, including those that are switched off. Their disks are intact.
@@ -63,7 +65,9 @@ class World:
         except Problem:
             outcome = "denied "
         else:
+            self.is_serving_user = True
             outcome = "" if self.cluster.accepts(admitted_command) else "refused "
+            self.is_serving_user = False
         self.record_event(f"{outcome}{type(command).__name__}", command)
         return not outcome
 

@@ -15,7 +15,6 @@ from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
-from tests.simulation.cluster import users
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
@@ -46,6 +45,8 @@ class ProgressOracle:
         self._training_ms: Counter[str] = Counter()
         #: The time for which all these jobs have run. A fault can make a job repeat the work of an earlier attempt.
         self._attempts_ms: Counter[str] = Counter()
+        #: The time for which each config has had no GPU since its last model, weighted by the GPUs of other trainers.
+        self._displaced_ms: Counter[str] = Counter()
         #: The configs that have had several branches at once since their last model.
         self._slowed_by_branches: set[str] = set()
         #: The selected code version of each config that has reached its generation limit.
@@ -61,12 +62,12 @@ class ProgressOracle:
             self._training_ms[job.config] = max(self._training_ms[job.config], duration_ms)
 
     def _observe_head(self, key: str, _model: str) -> None:
-        del self._played_ms[key], self._training_ms[key], self._attempts_ms[key]
+        del self._played_ms[key], self._training_ms[key], self._attempts_ms[key], self._displaced_ms[key]
         self._slowed_by_branches.discard(key)
 
     def _observe_cancellation(self, command: Command) -> None:
         """A user who cancels a training item that has started discards its progress."""
-        if not isinstance(command, CancelWork) or command.reason != users.REASON:
+        if not isinstance(command, CancelWork) or not self._world.is_serving_user:
             return
         item = self._world.state.work[command.work]
         has_trained = item.spec.work_type == "training" and is_stage_item(item) and item.grants
@@ -108,6 +109,7 @@ class ProgressOracle:
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
             self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
+            self._displaced_ms[key] += int(CHECK_INTERVAL_MS * self._measure_displacement(key))
             if self._has_several_branches(key):
                 self._slowed_by_branches.add(key)
             excused_at_ms = max(self._explained_at_ms[key], self._training.overtaken_at_ms.get(key, 0))
@@ -133,6 +135,17 @@ class ProgressOracle:
         jobs = (job for job in map(state.jobs.get, names) if job and (job.config, job.work_type) == (key, "training"))
         return any(is_stage_item(state.work[job.work]) for job in jobs)
 
+    def _measure_displacement(self, key: str) -> float:
+        """Return the part of the GPU nodes that train other configs, while a config's self-play waits without a job."""
+        state = self._world.state
+        selfplay = state.index.group("selfplay", key)
+        if selfplay is None or selfplay.live or not len(selfplay.queue):
+            return 0
+        nodes = [name for name in state.peers if is_healthy_gpu_node(self._world, name)]
+        jobs = (job for name in nodes for job in map(state.jobs.get, self._world.machines[name].processes) if job)
+        trainers = {job.peer for job in jobs if job.work_type == "training" and job.config != key}
+        return len(trainers) / max(len(nodes), 1)
+
     def _measure_use_of_share(self, key: str) -> float:
         """Return the part of an equal share of the GPUs that really plays a config's games."""
         state = self._world.state
@@ -150,7 +163,8 @@ class ProgressOracle:
         training_ms = max(self._training_ms[key] - USUAL_MINUTES * MINUTE_MS, 0)
         if training_ms:
             training_ms = max(training_ms, self._attempts_ms[key] - USUAL_MINUTES * MINUTE_MS)
-        return min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
+        own_ms = min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
+        return own_ms + min(self._displaced_ms[key], MAX_SILENCE_MS)
 
     def _has_several_branches(self, key: str) -> bool:
         branches = self._world.state.index.branches.get(key, {}).values()

@@ -29,7 +29,6 @@ from tests.simulation.cluster.oracle.excuses import (
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.replacements import is_replacement_permitted
 from tests.simulation.cluster.units import MINUTE_MS
-from tests.simulation.cluster.users import REASON
 from tests.simulation.cluster.world import World
 from tests.support.extensions import collect_all_alerts
 
@@ -57,6 +56,8 @@ class RecoveryOracle:
         self._waiting_since_ms: dict[Wait, int] = {}
         #: Until when a failed program or a user's cancellation may delay each config.
         self._delayed_until_ms: dict[str, int] = {}
+        #: The items that a user has cancelled, and the later stages that were cancelled with them.
+        self._cancelled_by_users: set[str] = set()
         #: When a transfer last advanced for a job of each config.
         self._transferred_at_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
@@ -69,14 +70,19 @@ class RecoveryOracle:
     def _observe_command(self, command: Command) -> None:
         state, now_ms = self._world.state, self._world.now_ms
         match command:
-            case CancelWork(work=name, reason=reason) if reason == REASON:
+            case CancelWork(work=name) if self._world.is_serving_user:
+                stages = chains.list_item_and_later_stages(state, state.work[name])
+                self._cancelled_by_users.update(stage.work for stage in stages)
                 self._delayed_until_ms[state.work[name].spec.config] = now_ms + RETRY_DELAY_MS
             case FailJob(job=name, error_class=error_class) if error_class not in ("lost", "stopped", "infrastructure"):
                 self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
             case CompleteJob(job=name) if state.jobs[name].work_type == "training":
                 # A user who retries a cancelled training item may leave the stage after that item cancelled.
                 stages = chains.list_item_and_later_stages(state, state.work[state.jobs[name].work])
-                if any(stage.status is WorkStatus.CANCELLED and REASON in stage.reason for stage in stages[1:]):
+                if any(
+                    stage.status is WorkStatus.CANCELLED and stage.work in self._cancelled_by_users
+                    for stage in stages[1:]
+                ):
                     self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
             case RegisterOrphan(config=key, artifact_kind=kind) if kind == TRAINING_STATE:
                 # The config has needed an operator until now, but the alert is gone when the wait is judged.
