@@ -137,15 +137,16 @@ class VerdictOracle:
             self._report(f"{description}, although {node} was available")
 
     def _has_waited_in_vain(self, test: TwoPlayerTest) -> bool:
-        """Return whether the test suspected the bad node, but had no healthy node to ask.
+        """Return whether the test doubted the bad node's games, but had no healthy node to ask.
 
         The cluster then accepts the verdict, which is a limit in "When a verdict waits" in the manual.
         """
         hold = get_review(test).hold
-        if hold is None or hold.kind is not HoldKind.SUSPECT_NODE or BAD_NODE not in hold.nodes:
+        if hold is None or BAD_NODE not in hold.nodes or self._find_available_node():
             return False
         has_waited = self._world.state.now_ms >= hold.since_ms + MIN_WAIT_MS
-        return has_waited and not self._find_available_node()
+        # A few games of other nodes leave the test in the same position as none.
+        return hold.kind is HoldKind.SINGLE_NODE or (hold.kind is HoldKind.SUSPECT_NODE and has_waited)
 
     def _check_blame(self, subject: str, reason: str) -> None:
         """Report a test that was abandoned, or a model that was refused, for failures of the bad node alone."""
