@@ -153,7 +153,8 @@ def _import_records(
     results = []
     for source, report in zip(sources, reports, strict=True):
         for file in source.ignored_files:
-            report.count_skipped(_OTHER_DIRECTORIES if os.path.isdir(file) else _OTHER_FILES, str(file))
+            is_directory = os.path.isdir(file)  # noqa: PTH112 - `Path.is_dir` raises for a link into a closed directory
+            report.count_skipped(_OTHER_DIRECTORIES if is_directory else _OTHER_FILES, str(file))
         # The cluster had counted the games of a lost file before.
         restored_games = min(uncounted_games, report.games)
         uncounted_games -= restored_games
