@@ -309,6 +309,11 @@ class Session:
         """The base URL of the node that receives reads, which is the node that responded last."""
         return self._addresses[0]
 
+    @property
+    def other_urls(self) -> list[str]:
+        """The base URLs of the nodes that would receive reads after a failover."""
+        return self._addresses[1:]
+
     def add_fallback_addresses(self, addresses: Iterable[str]) -> None:
         """Add nodes that the cluster has reported. They are used only after the configured nodes have failed."""
         for url in filter(None, map(self._validate_leader_address, addresses)):
@@ -316,7 +321,7 @@ class Session:
                 self._addresses.append(url)
 
     def return_to_node(self, url: str) -> None:
-        """Undo a failover, so that the next read goes to an earlier `current_url`."""
+        """Send the next read to one of the session's nodes, for example to undo a failover."""
         position = self._addresses.index(url)
         self._addresses = self._addresses[position:] + self._addresses[:position]
 

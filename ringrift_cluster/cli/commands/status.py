@@ -34,9 +34,10 @@ def show_cluster_status(
 
     ELO is the rating of the champion, and 24 H is its change in the last 24 hours. A rating with `~` is not connected
     to a baseline, and `?` is not available yet. `-o wide` adds the Raft state of the node that responds.
+    Of several addresses, the first node that has caught up with the leader responds.
     """
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
-        cluster_status = client.status()
+        cluster_status = _fetch_status_of_ready_node(client)
         url = client.session.current_url
         checked_status = cluster_status
         if check or not call.as_json:
@@ -52,6 +53,23 @@ def show_cluster_status(
         call.emit(replace(cluster_status, alarms=checked_status.alarms), render)
     if check and checked_status.alarms:
         raise Exit(EXIT_ATTENTION)
+
+
+def _fetch_status_of_ready_node(client: Client) -> Status:
+    """Return the first node's status only if no node is ready. A restarted or isolated node has an outdated state."""
+    first_status = client.status()
+    if first_status.ready:
+        return first_status
+    session = client.session
+    first_url = session.current_url
+    for url in session.other_urls:
+        session.return_to_node(url)
+        with suppress(ClientError), session.without_retries():
+            other_status = client.status()
+            if other_status.ready:
+                return other_status
+    session.return_to_node(first_url)
+    return first_status
 
 
 def _refresh_reachable_voters(client: Client, value: Status) -> Status:

@@ -12,6 +12,7 @@ from typing import Any
 
 import psutil
 
+from ringrift_cluster.cli.commands.status import _fetch_status_of_ready_node
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from tests.system.unattended.machines import Machine, Site
@@ -84,7 +85,7 @@ class Observer:
             return Sample(start_s, self._read_clock(), result.stdout, error=result.stderr or "`status` has failed")
         try:
             with self._connect() as client:
-                status = client.status()
+                status = _fetch_status_of_ready_node(client)
                 rows = client.overview().configs
                 tables = {name: client.dump(name).tables[name] for name in ("champion_periods", "models", "totals")}
         except ClientError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime
 from typing import Any
 
@@ -135,6 +136,28 @@ def test_an_unreachable_voter_is_a_problem_before_its_node_is_suspect(
 
     assert "3 of 3" in show("123", 0)
     assert "v3" in show("12", 1)
+
+
+@pytest.mark.parametrize("second_node", ["ready", "not ready", "unreachable"])
+@pytest.mark.parametrize("is_first_ready", [True, False])
+def test_status_prefers_a_node_that_is_ready(
+    cli: Any, url: str, monkeypatch: pytest.MonkeyPatch, is_first_ready: bool, second_node: str
+) -> None:
+    fetch_status = Client.status
+    second_url = url.replace("127.0.0.1", "localhost")
+
+    def fetch_status_of_current_node(client: Client) -> Status:
+        node_url = client.session.current_url
+        if node_url == second_url and second_node == "unreachable":
+            raise Unavailable(Problem(detail="unreachable"))
+        is_ready = is_first_ready if node_url == url else second_node == "ready"
+        return replace(fetch_status(client), node_id=node_url, ready=is_ready)
+
+    monkeypatch.setattr(Client, "status", fetch_status_of_current_node)
+    expected_url = second_url if second_node == "ready" and not is_first_ready else url
+    addresses = f"{url},{second_url}"
+    assert json.loads(cli("status", "--json", "--api", addresses))["node_id"] == expected_url
+    assert expected_url in cli("status", "--api", addresses).split()
 
 
 def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
