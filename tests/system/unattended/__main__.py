@@ -80,8 +80,8 @@ def print_report(record: Record) -> None:
     print(last_sample.text)
     print(f"Longest standstill: {max(checks.list_standstills(record))}")
     print(f"Longest generation: {max(checks.list_periods_without_model(record))}")
-    for machine, resource, earlier, later in checks.list_growths(record):
-        print(f"{machine:10} {resource:14} {earlier:12.0f} -> {later:.0f}")
+    for growth in checks.list_growths(record):
+        print(growth)
 
 
 def run_in_namespaces(folder: Path, minutes: float, seed: int) -> int:

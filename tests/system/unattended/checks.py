@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import groupby, pairwise
 from statistics import median
 from typing import NamedTuple
 
@@ -25,8 +25,11 @@ OUTAGE_ALERTS = frozenset({"node_missing", "node_unreachable", "not_ready", "und
 NODE_COUNT, VOTER_COUNT = 6, 3
 #: A younger node process is still filling its caches and its Raft log.
 MIN_NODE_AGE_S = 1800
-#: The share of each resource, and the amount, that a node may gain in the last quarter of its life.
-MAX_GROWTH = {"memory_bytes": (0.05, 5 << 20), "open_files": (0, 10), "threads": (0, 5), "processes": (0, 3)}
+#: The amount of each resource that a node may gain per hour, and the amount by which it varies with the node's jobs.
+#: Memory grows with the retained work items and events.
+MAX_GROWTH = {"memory_bytes": (30 << 20, 0), "open_files": (0, 10), "threads": (0, 3), "processes": (0, 3)}
+#: The intervals whose growth is compared. Their median ignores a single step, as from a snapshot or an election.
+GROWTH_INTERVAL_S = 180
 _SUMMARY = re.compile(r"^Cluster +([a-z ]+): (\d+) of (\d+) nodes, (\d+) of (\d+) voters", re.MULTILINE)
 
 
@@ -188,12 +191,17 @@ def _find_false_statements(record: Record, sample: Sample, program_times_s: dict
 
 
 class Growth(NamedTuple):
-    """The medians of a resource in the last two quarters of the life of a node process."""
+    """The growth of a resource in the second half of the life of a node process."""
 
     machine: str
     resource: str
-    earlier: float
-    later: float
+    first_value: float
+    last_value: float
+    gain_per_hour: float
+
+    def __str__(self) -> str:
+        values = f"{self.first_value:,.0f} to {self.last_value:,.0f}, typically {self.gain_per_hour:+,.0f} per hour"
+        return f"{self.resource} of {self.machine}: {values}"
 
 
 def list_growths(record: Record) -> Iterator[Growth]:
@@ -204,20 +212,22 @@ def list_growths(record: Record) -> Iterator[Growth]:
     for (machine, _), life in lives.items():
         if life[-1][0] - life[0][0] < MIN_NODE_AGE_S:
             continue
-        quarter = len(life) // 4
+        intervals = groupby(life[len(life) // 2 :], key=lambda entry: entry[0] // GROWTH_INTERVAL_S)
+        usages_by_interval = [[usage for _, usage in entries] for _, entries in intervals]
         for resource in MAX_GROWTH:
-            values = [getattr(usage, resource) for _, usage in life]
-            yield Growth(machine, resource, median(values[-2 * quarter : -quarter]), median(values[-quarter:]))
+            levels = [median(getattr(usage, resource) for usage in usages) for usages in usages_by_interval]
+            gain = median(later - earlier for earlier, later in pairwise(levels))
+            yield Growth(machine, resource, levels[0], levels[-1], gain * 3600 / GROWTH_INTERVAL_S)
 
 
 def check_resources(record: Record) -> Iterator[str]:
     growths = list(list_growths(record))
     if not growths and record.samples[-1].end_s - record.fleet_ready_s > 2 * MIN_NODE_AGE_S:
         yield "no node process has lived long enough to judge its resources; use another seed"
-    for machine, resource, earlier, later in growths:
-        share, amount = MAX_GROWTH[resource]
-        if later - earlier > max(share * earlier, amount):
-            yield f"{resource} of {machine} keeps growing, from {earlier:.0f} to {later:.0f}"
+    for growth in growths:
+        max_gain_per_hour, variation = MAX_GROWTH[growth.resource]
+        if growth.gain_per_hour > max_gain_per_hour and growth.last_value - growth.first_value > variation:
+            yield f"a resource keeps growing: {growth}"
 
 
 def find_violations(record: Record) -> list[str]:

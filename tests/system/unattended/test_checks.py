@@ -168,3 +168,12 @@ def test_a_resource_may_grow_only_at_first(resource: str, growth_end_s: int, vio
     record = build_sound_record()
     change_samples(record, 0, END_S, add_growth)
     assert len(list(checks.check_resources(record))) == violation_count
+
+
+def test_a_single_step_is_no_growth() -> None:
+    def add_snapshot(sample: Sample) -> Sample:
+        return replace(sample, usages=(replace(sample.usages[0], memory_bytes=120 << 20),))
+
+    record = build_sound_record()
+    change_samples(record, END_S * 3 // 4, END_S, add_snapshot)
+    assert not list(checks.check_resources(record))
