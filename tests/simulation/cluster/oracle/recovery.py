@@ -156,7 +156,9 @@ class RecoveryOracle:
         ready_items = [item for item in pending_items if self._has_completed_dependencies(item)]
         # Any other self-play item serves as well as an interrupted one.
         lost_items = [item for item in ready_items if item.error_class == "lost" and item.spec.work_type != "selfplay"]
-        interrupted_items = list(filter(is_stage_item, lost_items))
+        interrupted_items = [
+            item for item in lost_items if is_stage_item(item) and not self._waits_for_training_of_user(key, [item])
+        ]
         is_stopped = self._is_stopped(key, jobs) and not self._waits_for_training_of_user(key, ready_items)
         if not is_stopped and not interrupted_items:
             return

@@ -51,6 +51,7 @@ class TrainingOracle:
         self._lines: dict[str, ChosenLines] = defaultdict(lambda: ChosenLines(programs.weights))
         #: The log index at which an operator or a promotion last changed each config's line.
         self._changed_at_index: dict[str, int] = {}
+        self._backup_indexes: list[int] = []
         #: The configs for which a restore has undone such a change, and that have not trained since.
         self._undecided: set[str] = set()
         #: The pipeline's states that the oracle cannot place in a line. Training may, but need not, continue from them.
@@ -287,7 +288,10 @@ class TrainingOracle:
 
     def observe_restore(self) -> None:
         """Give up the lines that have changed since the backup, which is the limit "A restore forgets decisions"."""
-        state, first_new_index = self._world.state, self._world.cluster.machine.index
+        state = self._world.state
+        # The files of every earlier cluster can return, so the earliest backup counts.
+        self._backup_indexes.append(self._world.cluster.machine.index)
+        first_new_index = min(self._backup_indexes)
         self._promoted_models = {
             key: row.taken_over.champion
             for key, row in state.branches.items()

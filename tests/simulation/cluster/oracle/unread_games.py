@@ -118,6 +118,8 @@ class UnreadGamesOracle:
         config = state.config(key)
         if config is None or not config.selfplay.ahead_games:
             return
+        if all(lacks_reliable_copy(state, digest) for _, digest in state.index.artifacts.get(("games", key), ())):
+            return  # Training has nothing left to read, so new games are needed.
         if key not in self._leads or self._failed_exports[key] < MAX_FAILED_EXPORTS:
             self._leads[key] = config.selfplay.ahead_games
         limit = MAX_LEADS * self._leads[key] + self._games_awaiting_export.get(key, 0)
