@@ -281,14 +281,15 @@ class Session:
         )
 
     @contextmanager
-    def without_retries(self) -> Iterator[None]:
+    def without_retries(self, timeout_s: float | None = None) -> Iterator[None]:
         """Let requests fail at once, for information that a command can do without."""
-        limits_s = self._retry_s, self._contact_s
+        limits_s = self._retry_s, self._contact_s, self._timeout_s
         self._retry_s = self._contact_s = 0.0
+        self._timeout_s = timeout_s or self._timeout_s
         try:
             yield
         finally:
-            self._retry_s, self._contact_s = limits_s
+            self._retry_s, self._contact_s, self._timeout_s = limits_s
 
     @property
     def retry_s(self) -> float:

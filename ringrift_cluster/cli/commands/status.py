@@ -22,6 +22,8 @@ from ringrift_cluster.protocol.status import Status
 
 #: How long `status` waits for a starting node. After that, the reason for the delay is reported.
 STARTUP_WAIT_S = 5.0
+#: How long `status` waits for each further node. If the quorum is lost, these nodes may never respond.
+OTHER_NODE_TIMEOUT_S = 2.0
 #: Exit code of `status --check` if there is an alert.
 EXIT_ATTENTION = 1
 
@@ -64,7 +66,7 @@ def _fetch_status_of_ready_node(client: Client) -> Status:
     first_url = session.current_url
     for url in session.other_urls:
         session.return_to_node(url)
-        with suppress(ClientError), session.without_retries():
+        with suppress(ClientError), session.without_retries(OTHER_NODE_TIMEOUT_S):
             other_status = client.status()
             if other_status.ready:
                 return other_status

@@ -163,6 +163,14 @@ def test_a_request_without_retries_passes_over_a_hinted_leader_that_it_never_rea
     assert play.run(Operations.transfer_leadership(play)).leader_id == "c"
 
 
+def test_an_optional_request_can_have_a_shorter_timeout() -> None:
+    play = Play("a:8770", timeout_s=10).given("a:8770", ok(LEADER))
+    with play.session.without_retries(timeout_s=2):
+        play.run(play.session.send_request("GET", "/status"))
+    play.run(play.session.send_request("GET", "/status"))
+    assert [request.timeout_s for request in play.sent] == [2, 10]
+
+
 def test_a_hint_in_a_problem_leads_to_the_new_leader() -> None:
     play = (
         Play("a:8770,b:8770")
