@@ -1,25 +1,33 @@
-"""Leader discovery and retry logic, independent of network I/O.
-
-Each request is a generator (a "flow") that yields I/O steps and receives their replies. `Client` and `AsyncClient`
-execute the steps, so both clients behave identically.
-"""
+"""Leader discovery and retry logic, independent of network I/O."""
 
 from __future__ import annotations
 
 import random
 import time
 import uuid
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 from urllib.parse import urlsplit
 
-import msgspec
 from msgspec import Struct
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from executors.backoff import Backoff
 from executors.types import FETCHED_BYTES_HEADER
+from ringrift_cluster.client._queries import build_query_params, count_page_rows, merge_pages
+from ringrift_cluster.client._steps import (
+    EmitValueStep,
+    Flow,
+    HttpReply,
+    Next,
+    Open,
+    RequestFailure,
+    Send,
+    Step,
+    StreamFlow,
+    Wait,
+)
 from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, View
@@ -30,60 +38,23 @@ from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 
+# The types of the steps are public under the name of this module.
+__all__ = [
+    "EmitValueStep",
+    "Flow",
+    "HttpReply",
+    "Next",
+    "Open",
+    "RequestFailure",
+    "Send",
+    "Session",
+    "Step",
+    "StreamFlow",
+    "Wait",
+    "parse_base_url",
+]
+
 T = TypeVar("T")
-
-
-class Send(Struct, frozen=True):
-    """A step that sends a request and reads the whole response. The reply is HttpReply or RequestFailure."""
-
-    method: str
-    url: str
-    params: Mapping[str, str] = {}
-    body: bytes | None = None
-    headers: Mapping[str, str] = {}
-    timeout_s: float = 10.0
-
-
-class Open(Struct, frozen=True):
-    """A step that opens a streaming response. The reply is HttpReply (without a body for 200) or RequestFailure."""
-
-    request: Send
-
-
-class Next(Struct, frozen=True):
-    """A step that reads the next chunk of the open response. The reply is bytes, None at the end, or RequestFailure."""
-
-
-class Wait(Struct, frozen=True):
-    """A step that sleeps for `seconds`. The reply is None."""
-
-    seconds: float
-
-
-class EmitValueStep(Struct, Generic[T], frozen=True):
-    """A step that yields one value to the caller of a streaming method. The reply is None."""
-
-    value: T
-
-
-class HttpReply(Struct, frozen=True):
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
-
-
-class RequestFailure(Struct, frozen=True):
-    """A request that received no response. `sent` is false if the request definitely did not reach the node."""
-
-    reason: str
-    sent: bool
-
-
-Step = Send | Open | Next | Wait | EmitValueStep[Any]
-#: An API request as a generator, which yields steps, receives their replies and returns the result.
-Flow = Generator[Step, Any, T]
-#: A streaming API request, which emits its results incrementally.
-StreamFlow = Generator[Send | Open | Next | Wait | EmitValueStep[T], Any, None]
 
 #: HTTP status codes after which a request is retried.
 _RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
@@ -161,13 +132,13 @@ class Session:
             return (yield from self._fetch_one_page(path, kind, query, params))
         first_query = replace(query, limit=min(query.limit, MAX_PAGE_SIZE))
         result: Any = yield from self._fetch_one_page(path, kind, first_query, params)
-        while result.next and (remaining := query.limit - _count_page_rows(result)) > 0:
+        while result.next and (remaining := query.limit - count_page_rows(result)) > 0:
             next_query = replace(query, after=result.next, limit=min(remaining, MAX_PAGE_SIZE))
-            result = _merge_pages(result, (yield from self._fetch_one_page(path, kind, next_query, params)))
+            result = merge_pages(result, (yield from self._fetch_one_page(path, kind, next_query, params)))
         return cast(T, result)
 
     def _fetch_one_page(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
-        query_params = _build_query_params(query, params)
+        query_params = build_query_params(query, params)
         wait_s = float(getattr(query, "wait", 0.0))
         if isinstance(query, View) and self.written > query.index:
             wait_s = max(wait_s, _CATCH_UP_S)
@@ -423,38 +394,6 @@ def parse_base_url(address: str) -> str:
             f"{address!r} includes an API path; remove /{first_segment} and use {parts.scheme}://{parts.netloc}"
         )
     return url
-
-
-def _count_page_rows(page: Any) -> int:
-    """Count the records in a page. If the page has several lists, the last one before `next` is paginated."""
-    values = astuple(page)[: page.__struct_fields__.index("next")]
-    return len([value for value in values if isinstance(value, list)][-1])
-
-
-def _merge_pages(first: Any, second: Any) -> Any:
-    """Merge two consecutive pages into one."""
-    merged_fields: list[Any] = []
-    for first_value, second_value in zip(astuple(first), astuple(second), strict=True):
-        if isinstance(first_value, list):
-            merged_fields.append(first_value + second_value)
-        elif isinstance(first_value, dict):
-            merged_fields.append(first_value | second_value)
-        else:
-            merged_fields.append(second_value)
-    return type(first)(*merged_fields)
-
-
-def _build_query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
-    """Return the query parameters that differ from their defaults, formatted as strings."""
-    values = {name: value for name, value in params.items() if value not in (None, "", False)}
-    if query is not None:
-        fields = msgspec.structs.fields(query)
-        values |= {f.encode_name: getattr(query, f.name) for f in fields if getattr(query, f.name) != f.default}
-    return {name: _format_param(value) for name, value in values.items() if value not in (None, "")}
-
-
-def _format_param(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:

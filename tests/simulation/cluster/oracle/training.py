@@ -51,7 +51,8 @@ class TrainingOracle:
         self._lines: dict[str, ChosenLines] = defaultdict(lambda: ChosenLines(programs.weights))
         #: The log index at which an operator or a promotion last changed each config's line.
         self._changed_at_index: dict[str, int] = {}
-        self._backup_indexes: list[int] = []
+        #: The log index of the earliest backup that has been restored.
+        self._earliest_backup_index: int | None = None
         #: The configs for which a restore has undone such a change, and that have not trained since.
         self._undecided: set[str] = set()
         #: The pipeline's states that the oracle cannot place in a line. Training may, but need not, continue from them.
@@ -290,8 +291,10 @@ class TrainingOracle:
         """Give up the lines that have changed since the backup, which is the limit "A restore forgets decisions"."""
         state = self._world.state
         # The files of every earlier cluster can return, so the earliest backup counts.
-        self._backup_indexes.append(self._world.cluster.machine.index)
-        first_new_index = min(self._backup_indexes)
+        first_new_index = self._world.cluster.machine.index
+        if self._earliest_backup_index is not None:
+            first_new_index = min(first_new_index, self._earliest_backup_index)
+        self._earliest_backup_index = first_new_index
         self._promoted_models = {
             key: row.taken_over.champion
             for key, row in state.branches.items()
