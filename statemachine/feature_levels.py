@@ -363,3 +363,7 @@ MATURE_BATCHES = 7
 IMPORTED_GAME_COUNTS = 7
 #: The leader reports its wall clock, and the state records the periods in which the cluster clock stood still.
 CLOCK_GAPS = 7
+#: The state records the feature level at which the cluster was created.
+INITIAL_LEVELS = 7
+#: The number of finished self-play and match items of the pipeline can be limited, and is in new clusters.
+PIPELINE_ITEM_LIMIT = 7

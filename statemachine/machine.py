@@ -63,6 +63,7 @@ from statemachine.txn import Txn
 from statemachine.types import VoterInfo
 from statemachine.work import command_runs
 from statemachine.work import queue as work_queue
+from statemachine.work import retention as work_retention
 
 
 @handles(IdempotentCommand)
@@ -111,6 +112,8 @@ DEADLINE_HANDLERS: dict[str, Handler] = {
 
 #: Maximum number of expired deadlines handled per entry. The rest are handled by the next entry.
 MAX_DEADLINES_PER_ENTRY = 1_000
+#: Maximum number of work items per entry that are deleted because of `retention.pipeline_items`.
+MAX_SURPLUS_ITEMS_PER_ENTRY = 100
 
 #: Maximum number of recorded earlier cluster IDs. The cluster row is hashed with every entry, so it must stay small.
 MAX_EARLIER_IDS = 16
@@ -191,7 +194,7 @@ class StateMachine:
         self.chain = hashlib.sha256(self.chain + _encode((cluster_id, txn.finish()))).digest()
 
     def _advance_clock(self, index: int, term: int, elapsed_ms: int) -> None:
-        """Advance the cluster clock, then handle the rows whose deadlines have passed."""
+        """Advance the cluster clock, then handle the rows whose deadlines have passed and the surplus work items."""
         state = self.state
         before = state.cluster
         after = cluster_control.advance_clock(before, term, elapsed_ms)
@@ -215,6 +218,13 @@ class StateMachine:
                 queue.schedule(table, key, actual_due)
         for due, table, key in stuck:
             queue.schedule(table, key, due)
+        if queue.finished_routine_items:
+            self._delete_surplus_items(after.clock_ms)
+
+    def _delete_surplus_items(self, now_ms: int) -> None:
+        for item in work_retention.list_surplus_items(self.state, now_ms, MAX_SURPLUS_ITEMS_PER_ENTRY):
+            if isinstance(self._run_transaction(work_retention.delete_surplus_item, item), Done):
+                self.state.index.unschedule("work", item.work)
 
     def _run_transaction(self, handler: Handler, argument: object) -> Result:
         txn = self._txn

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from statemachine.artifacts.durability import Durability, count_copies, storage_nodes
 from statemachine.artifacts.placement import compute_rendezvous_hash, compute_spare_room_bytes
+from statemachine.feature_levels import SPARE_GAMES
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -17,7 +18,7 @@ from statemachine.state import State
 def keeps_spare_games(state: State) -> bool:
     """Return whether the cluster was created with spare copies, and no operator has chosen the copies of games."""
     rules = state.artifact_rules
-    return bool(state.cluster.has_spare_games) and "games" not in rules.copies and rules.wanted("games") == 1
+    return state.cluster.was_created_with(SPARE_GAMES) and "games" not in rules.copies and rules.wanted("games") == 1
 
 
 def choose_nodes_for_spare_games(state: State, rows: Iterable[Artifact]) -> Iterator[tuple[Artifact, Peer]]:

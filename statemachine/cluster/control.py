@@ -17,7 +17,7 @@ from statemachine.commands import Command, IdempotentCommand, command_wire_name,
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.configs import ChangeConfig
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import EVENT_DETAILS, PROGRESS_TIMES, SPARE_GAMES
+from statemachine.feature_levels import EVENT_DETAILS, INITIAL_LEVELS, PROGRESS_TIMES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -138,9 +138,9 @@ def set_cluster_paused(txn: Txn, cmd: PauseCluster) -> bool:
 def configure_voters(txn: Txn, cmd: ConfigureVoters) -> int:
     before = {v.node: v for v in txn.state.voters.voters}
     after = {v.node: v for v in cmd.voters}
-    if not before and txn.cluster.supports(SPARE_GAMES):
+    if not before and txn.cluster.supports(INITIAL_LEVELS):
         # The first configuration creates the cluster. A restored or recovered cluster already has a voter.
-        txn.cluster = replace(txn.cluster, has_spare_games=True)
+        txn.cluster = replace(txn.cluster, initial_level=txn.cluster.feature_level)
     for node in sorted(before.keys() | after.keys()):
         old, new = before.get(node), after.get(node)
         if new is None:

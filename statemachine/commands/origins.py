@@ -56,6 +56,13 @@ LOOP_PURPOSES = frozenset(
         *(Purpose.EQUAL_TIME, Purpose.REGRESSION_CHECK, Purpose.RATING),
     }
 )
+#: Self-play and matches, whose items become more numerous with the size of the fleet.
+ROUTINE_PURPOSES = frozenset(
+    {
+        *(Purpose.SELFPLAY, Purpose.GATING, Purpose.EQUAL_TIME, Purpose.REGRESSION_CHECK, Purpose.RATING),
+        *(Purpose.CALIBRATION, Purpose.AUDIT),
+    }
+)
 #: The stages that produce games or models.
 STAGE_PURPOSES = frozenset({Purpose.INITIAL, Purpose.SELFPLAY, Purpose.TRAINING})
 

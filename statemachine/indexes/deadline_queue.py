@@ -28,6 +28,12 @@ class DeadlineQueue:
             queued[key] = due_ms
             heappush(self.deadlines, (due_ms, table, key))
 
+    def unschedule(self, table: str, key: str) -> None:
+        """Cancel the check of a deleted row, whose entry would otherwise take memory until it is due."""
+        self.queued[table].pop(key, None)
+        if len(self.deadlines) > 2 * sum(map(len, self.queued.values())):
+            self.rebuild_heap()
+
     def pop_due_entry(self, now_ms: int) -> tuple[int, str, str] | None:
         """Remove and return the next entry that is due by `now_ms`, or None if there is none."""
         while self.deadlines and self.deadlines[0][0] <= now_ms:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from msgspec import UNSET
 
-from statemachine.commands.origins import Purpose
+from statemachine.commands.origins import ROUTINE_PURPOSES, Creator, Purpose
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
 from statemachine.indexes.groups import add_or_remove_group_member, add_or_remove_sorted_entry, adjust_count
@@ -22,6 +22,7 @@ _PENDING = WorkStatus.PENDING
 _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
 _STOP = Desired.STOP
 _SELFPLAY = Purpose.SELFPLAY
+_PIPELINE = Creator.PIPELINE
 
 
 class WorkGroup:
@@ -58,6 +59,8 @@ class WorkIndexes(DeadlineQueue):
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The entries of `failed` whose failure has not been cleared. `run` reports a failed command itself.
         self.open_failures: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
+        #: (finished_at_ms, work ID) of the pipeline's finished items that have one of the `ROUTINE_PURPOSES`.
+        self.finished_routine_items: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
         #: (number, work ID) of the items of gauntlets and plans, by the group of their origin, until they expire.
@@ -120,6 +123,8 @@ class WorkIndexes(DeadlineQueue):
         new_status = new.status if new is not None else None
         if new_status is _FAILED or old_status is _FAILED:
             self._update_failed_items(key, old, new)
+        if item.origin and item.origin.creator is _PIPELINE and item.origin.purpose in ROUTINE_PURPOSES:
+            self._update_finished_routine_items(key, old, new)
         if old_status is new_status:
             if old is not None and new is not None and old.spec is not new.spec and new_status in OPEN_WORK:
                 # The item received input files from a completed dependency.
@@ -174,6 +179,12 @@ class WorkIndexes(DeadlineQueue):
                 add_or_remove_sorted_entry(self.failed, stage, entry, delta)
                 if not item.cleared and not item.command:
                     add_or_remove_sorted_entry(self.open_failures, stage, entry, delta)
+
+    def _update_finished_routine_items(self, key: str, old: Work | None, new: Work | None) -> None:
+        if old is not None and old.status not in OPEN_WORK:
+            self.finished_routine_items.discard((old.finished_at_ms, key))
+        if new is not None and new.status not in OPEN_WORK:
+            self.finished_routine_items.add((new.finished_at_ms, key))
 
     def _update_refcounts_of_kept_artifacts(self, old: Work | None, new: Work | None) -> None:
         """Update the reference counts of the artifacts that a retained work item needs."""

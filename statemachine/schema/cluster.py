@@ -11,9 +11,9 @@ from statemachine.feature_levels import (
     BASE_LEVEL,
     CLOCK_GAPS,
     EARLIER_CLUSTER_IDS,
+    INITIAL_LEVELS,
     ORPHAN_ORIGINS,
     PROGRESS_TIMES,
-    SPARE_GAMES,
 )
 from statemachine.types import VoterInfo
 from statemachine.versioned_structs import SinceLevel
@@ -54,14 +54,18 @@ class Cluster(Struct, frozen=True, gc=False):
     orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(ORPHAN_ORIGINS)] = UNSET
     #: When the last pause of the cluster ended.
     resumed_at_ms: Annotated[int | UnsetType, SinceLevel(PROGRESS_TIMES)] = UNSET
-    #: Whether games get a spare copy by default. Set when the cluster is created, so an upgrade does not change it.
-    has_spare_games: Annotated[bool | UnsetType, SinceLevel(SPARE_GAMES)] = UNSET
+    #: The feature level at which the cluster was created. Some defaults depend on it, so that an upgrade keeps them.
+    initial_level: Annotated[int | UnsetType, SinceLevel(INITIAL_LEVELS)] = UNSET
     #: Unset until a leader has reported its wall clock.
     wall_clock: Annotated[WallClock | UnsetType, SinceLevel(CLOCK_GAPS)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""
         return self.feature_level >= rule
+
+    def was_created_with(self, rule: int) -> bool:
+        """Return whether a rule from feature level 7 or later has applied since the cluster was created."""
+        return (self.initial_level or 0) >= rule
 
 
 class Setting(Struct, frozen=True, gc=False):

@@ -10,6 +10,7 @@ from statemachine.feature_levels import (
     BRANCH_POSITION_COUNTS,
     EXPERIMENT_BRANCHES,
     IMPORTED_GAME_COUNTS,
+    PIPELINE_ITEM_LIMIT,
     PROGRESS_TIMES,
     RECORDED_RATINGS,
     SPENDING_ACCOUNTING,
@@ -50,6 +51,8 @@ class Totals(Struct, frozen=True, gc=False):
     positions_before: Annotated[int | UnsetType, SinceLevel(BRANCH_POSITION_COUNTS)] = UNSET
     #: The part of `games` that was imported. `positions` does not include these games.
     imported_games: Annotated[int | UnsetType, SinceLevel(IMPORTED_GAME_COUNTS)] = UNSET
+    #: When the newest job ended that was deleted because of `retention.pipeline_items`.
+    jobs_deleted_until_ms: Annotated[int | UnsetType, SinceLevel(PIPELINE_ITEM_LIMIT)] = UNSET
 
     @property
     def played_game_count(self) -> int:

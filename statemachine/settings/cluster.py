@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Annotated
 from msgspec import Meta, Struct, field
 
 from statemachine import old_names
-from statemachine.feature_levels import CHECKPOINT_REPLICATION, GANGS, GPU_SHARING_REPORTS, IDLE_GPU_REPORTS
+from statemachine.feature_levels import (
+    CHECKPOINT_REPLICATION,
+    GANGS,
+    GPU_SHARING_REPORTS,
+    IDLE_GPU_REPORTS,
+    PIPELINE_ITEM_LIMIT,
+)
 from statemachine.types import Natural, Short
 from statemachine.versioned_structs import SinceLevel
 
@@ -118,6 +124,10 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     former_models: Annotated[int, Meta(ge=1, le=10_000)] = 20
     #: Number of most recent rejected models per config whose files are retained. As many skipped models are retained.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10
+    #: Maximum number of finished self-play and match items of the pipeline that are retained, or 0 for no limit. The
+    #: oldest items are deleted before `work_ms`, but not within an hour. If unset, the limit is 100,000, unless the
+    #: cluster was created below feature level 7.
+    pipeline_items: Annotated[Natural | None, SinceLevel(PIPELINE_ITEM_LIMIT)] = None
 
 
 class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):

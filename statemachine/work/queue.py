@@ -36,7 +36,7 @@ from statemachine.schema.work import (
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Input, Take, is_valid_id
-from statemachine.work import chains, checkpoints, gang_members
+from statemachine.work import chains, gang_members, retention
 from statemachine.work import window as work_window
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -320,9 +320,4 @@ def handle_item_deadline(txn: Txn, item: Work) -> None:
         txn.emit("WorkExpired", item.work, **txn.work_event_details(item.spec))
         cancel_dependents(txn, expired_item)
         return
-    if item.status is not WorkStatus.COMPLETED:
-        checkpoints.delete_item_checkpoints(txn, item)
-    for number in range(1, item.grants + 1):
-        for job in gang_members.list_gang_members(txn.jobs.rows, txn.jobs.rows[f"{item.work}.{number}"]):
-            txn.jobs.delete(job.job)
-    txn.work.delete(item.work)
+    retention.delete_finished_item(txn, item)

@@ -20,6 +20,7 @@ from statemachine.accounting import costs
 from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.models import Cost
 from statemachine.state import State
+from statemachine.work.retention import compute_job_history_ms
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
@@ -48,10 +49,10 @@ async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTab
 
 
 async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTable:
-    retention_ms, currency, level = await read_state(
-        call, lambda state: (state.retention.work_ms, state.billing.currency, state.cluster.feature_level), query
+    history_ms, currency, level = await read_state(
+        call, lambda state: (compute_job_history_ms(state), state.billing.currency, state.cluster.feature_level), query
     )
-    period_ms = min(round(query.hours * 3_600_000), retention_ms)
+    period_ms = min(round(query.hours * 3_600_000), history_ms)
     # Use one end time for all reads, so that jobs and idle time add up to the bill.
     end_ms = call.services.replica.status().clock_ms
     since_ms = end_ms - period_ms

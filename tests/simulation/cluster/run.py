@@ -86,6 +86,9 @@ class RandomRun(Simulation):
             config = replace(world.state.stored_configs[key], replace_jobs=replace_jobs)
             config, self.programs.trainers[key] = draw_trainer(world.rng, config, workload)
             assert world.request(change_setting(f"config/{key}", config))
+        if scenario.pipeline_items:
+            retention = replace(world.state.retention, pipeline_items=scenario.pipeline_items)
+            assert world.request(change_setting("retention", retention))
         if scenario.has_independent_stages:
             for key in CONFIGS:
                 config = make_stages_independent(world.rng, world.state.stored_configs[key])

@@ -68,6 +68,8 @@ class Scenario:
     first_level: int
     #: Whether the operator lets the stages of all configs run independently, once the cluster has the newest level.
     has_independent_stages: bool
+    #: The `retention.pipeline_items` that the operator sets, once the cluster has the newest level, or 0.
+    pipeline_items: int
     #: Whether the second GPU node and the rented machines accept no connections.
     has_nat: bool
     #: The `replace_jobs` that the operator gives each config, once the cluster has the newest level.
@@ -89,6 +91,7 @@ class Scenario:
             restores=rng.choice((0, 1, 2)),
             first_level=rng.choices(FIRST_LEVELS)[0],
             has_independent_stages=seed % 4 != 0,
+            pipeline_items=20 if seed % 3 == 0 else 0,
             has_nat=rng.random() < 0.5,
             replace_jobs=tuple(rng.choices((True, False, None), weights=(4, 1, 1), k=len(CONFIGS))),
             workloads=tuple(rng.choices(list(Workload), k=len(CONFIGS))),

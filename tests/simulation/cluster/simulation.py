@@ -28,6 +28,7 @@ from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.copies import CopiesOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
 from tests.simulation.cluster.oracle.files import FileOracle
+from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
@@ -106,6 +107,7 @@ class Simulation:
         self._verdicts = VerdictOracle(world, programs)
         self._requirements = RequirementsOracle(world)
         self._deletions = DeletionOracle(world)
+        self._finished_work = FinishedWorkOracle(world)
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
         self._pacing = PacingOracle(world, training)
@@ -144,6 +146,7 @@ class Simulation:
             self._champions.observe_restore,
             self._conditions.observe_restore,
             self._deletions.observe_restore,
+            self._finished_work.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
             self._pacing.observe_restore,
@@ -244,6 +247,7 @@ class Simulation:
         if world.is_due_every(minutes=5):
             self._ages.check_ages()
             self._champions.check_periods()
+            self._finished_work.check_items()
             self._requirements.check_pending_items()
             self._handle_alerts(collect_all_alerts(world.state))
         if world.is_due_every(minutes=180):

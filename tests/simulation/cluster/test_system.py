@@ -65,7 +65,7 @@ def test_training_continues_across_an_upgrade(level):
         run.wait_until(lambda: run.state.index.champions[SOLO_CONFIG] != first_champion)
         run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         run.require_new_models()
-        assert not run.state.cluster.has_spare_games
+        assert not run.state.cluster.initial_level
         run.shut_down()
 
     assert run_scenario(upgrade_between_generations) == []

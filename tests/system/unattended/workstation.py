@@ -94,6 +94,7 @@ class Workstation:
         # The required actions of the changelog.
         self.run_command(f"ringrift-node configs set {STARTER} replace_jobs=true")
         self.run_command("ringrift-node settings change artifacts copies.games=2")
+        self.run_command("ringrift-node settings change retention pipeline_items=100000")
         self.run_command("ringrift-node status")
 
     def create_fleet(self, voters: Sequence[Machine], workers: Sequence[Machine]) -> None:

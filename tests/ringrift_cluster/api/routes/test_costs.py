@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.api.examples import DIGEST
 from statemachine import settings as st
@@ -36,6 +37,15 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
     assert (await client.get("/costs?hours=0")).status_code == 400
     replica.commit_commands(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=2 * MINUTE))))
     assert (await client.get("/costs")).json()["hours"] == 2 / 60, "what is older is deleted"
+
+
+async def test_the_period_starts_after_the_jobs_that_the_limit_on_items_has_deleted(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    state = replica.machine.state
+    replica.advance_time(4 * MINUTE)
+    state.totals[CONFIG] = replace(state.totals[CONFIG], jobs_deleted_until_ms=state.now_ms - 3 * MINUTE)
+    assert (await client.get("/costs")).json()["hours"] == 3 / 60
 
 
 async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient, replica: MemoryReplica) -> None:

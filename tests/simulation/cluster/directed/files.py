@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeOverBranch
 from statemachine.commands.configs import PauseConfig, ResumeConfig
@@ -9,9 +11,11 @@ from statemachine.commands.peers import RemovePeer
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import STORAGE, Machine, build_facts
 from tests.simulation.cluster.scenario import (
+    RETENTION,
     SOLO_CONFIG,
 )
 from tests.simulation.cluster.users import REASON
+from tests.support.state_machine import change_setting
 
 
 def take_snapshot_after_refused_removal(run: DirectedRun) -> None:
@@ -54,3 +58,11 @@ def promote_branch_with_smaller_window(run: DirectedRun) -> None:
     run.send(StartBranches((branch,)))
     run.send(TakeOverBranch(branch.branch, REASON))
     run.run_for(minutes=10)
+
+
+def limit_finished_items(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.send(change_setting("retention", replace(RETENTION, pipeline_items=5)))
+    run.add_config(promote="test", has_stages=True)
+    run.run_for(minutes=100)
+    run.require_new_models()

@@ -13,6 +13,7 @@ from ringrift_cluster.controllers import work_items
 from statemachine.artifacts import replication, training_needs
 from statemachine.artifacts.durability import Durability
 from statemachine.artifacts.second_copies import SecondCopies
+from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import Origin
 from statemachine.models.training_line import get_training_lines
 from statemachine.schema.artifacts import Artifact
@@ -190,7 +191,15 @@ REVERTS = {
         {"ringrift_cluster.monitoring.alerts.copies.find_single_machine_alerts": lambda *_: ()},
     ),
     "games-get-no-spare-copy": Revert(
-        Rule.COPIES, copies.fill_storage_nodes_with_spare_games, {"statemachine.cluster.control.SPARE_GAMES": NEVER}
+        Rule.COPIES,
+        copies.fill_storage_nodes_with_spare_games,
+        {"statemachine.artifacts.spare_games.SPARE_GAMES": NEVER},
+    ),
+    "finished-items-have-no-limit": Revert(
+        Rule.LEFTOVERS, files.limit_finished_items, {"statemachine.work.retention.get_pipeline_item_limit": lambda _: 0}
+    ),
+    "limit-deletes-training-items": Revert(
+        Rule.FILES, files.limit_finished_items, {"statemachine.indexes.work.ROUTINE_PURPOSES": frozenset(Purpose)}
     ),
     "drained-voter-fails-jobs": Revert(
         Rule.RESULTS,

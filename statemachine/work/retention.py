@@ -1,0 +1,88 @@
+"""Deletes finished work items and their jobs.
+
+Every item is deleted after `retention.work_ms`. The pipeline can finish several items per second, which would fill the
+memory of every node within that time, so `retention.pipeline_items` also limits the number of its routine items.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from statemachine.feature_levels import PIPELINE_ITEM_LIMIT
+from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.state import State
+from statemachine.txn import Txn
+from statemachine.work import checkpoints, gang_members
+
+DEFAULT_PIPELINE_ITEMS = 100_000
+#: Users and controllers read the items that have just finished, so the limit deletes none that are younger.
+MIN_RETENTION_MS = 3_600_000
+
+
+def get_pipeline_item_limit(state: State) -> int:
+    """Return the number of finished routine items that are retained, or 0 for no limit."""
+    if state.retention.pipeline_items is not None:
+        return state.retention.pipeline_items
+    return DEFAULT_PIPELINE_ITEMS if state.cluster.was_created_with(PIPELINE_ITEM_LIMIT) else 0
+
+
+def list_surplus_items(state: State, now_ms: int, max_count: int) -> list[Work]:
+    """Return the oldest routine items that exceed the limit and are no longer needed."""
+    limit = get_pipeline_item_limit(state)
+    surplus_count = min(len(state.index.finished_routine_items) - limit, max_count)
+    if not limit or surplus_count <= 0:
+        return []
+    surplus: list[Work] = []
+    for finished_at_ms, name in state.index.finished_routine_items:
+        if len(surplus) == surplus_count or now_ms - finished_at_ms < MIN_RETENTION_MS:
+            break
+        if not _is_item_needed(state, state.work[name]):
+            surplus.append(state.work[name])
+    return surplus
+
+
+def _is_item_needed(state: State, item: Work) -> bool:
+    if not state.row_deadline_ms("work", item.work):
+        return True  # The item would outlast `retention.work_ms` too.
+    jobs = _iter_jobs_of_item(state.jobs, item)
+    return any(job.actual in LIVE_JOB or _is_last_use_of_rented_machine(state, job) for job in jobs)
+
+
+def _is_last_use_of_rented_machine(state: State, job: Job) -> bool:
+    """Without this job, the autoscaler would conclude that the machine has never worked."""
+    useful_jobs = state.index.useful_jobs.get(job.peer)
+    if useful_jobs is None or job.peer not in state.machines():
+        return False
+    _, last_job = next(reversed(useful_jobs))
+    return last_job == job.job
+
+
+def delete_surplus_item(txn: Txn, item: Work) -> None:
+    """Delete an item early, and record that the jobs of its config are incomplete up to that time."""
+    totals = txn.totals.get(item.spec.config)
+    if totals is not None:
+        end_times_ms = [job.finished_at_ms for job in _iter_jobs_of_item(txn.jobs.rows, item)]
+        if end_times_ms and max(end_times_ms) > (totals.jobs_deleted_until_ms or 0):
+            txn.totals.change(totals.config, jobs_deleted_until_ms=max(end_times_ms))
+    delete_finished_item(txn, item)
+
+
+def delete_finished_item(txn: Txn, item: Work) -> None:
+    if item.status is not WorkStatus.COMPLETED:
+        checkpoints.delete_item_checkpoints(txn, item)
+    for job in list(_iter_jobs_of_item(txn.jobs.rows, item)):
+        txn.jobs.delete(job.job)
+    txn.work.delete(item.work)
+
+
+def compute_job_history_ms(state: State) -> int:
+    """Return the length of the period up to now of which no job has been deleted by retention."""
+    deletion_times_ms = (totals.jobs_deleted_until_ms for totals in state.totals.values())
+    periods_ms = (state.now_ms - time_ms for time_ms in deletion_times_ms if time_ms)
+    return min((state.retention.work_ms, *periods_ms))
+
+
+def _iter_jobs_of_item(jobs: Mapping[str, Job], item: Work) -> Iterator[Job]:
+    for number in range(1, item.grants + 1):
+        yield from gang_members.list_gang_members(jobs, jobs[f"{item.work}.{number}"])

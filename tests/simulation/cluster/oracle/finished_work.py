@@ -1,0 +1,52 @@
+"""Asserts that `retention.pipeline_items` bounds the finished work, and deletes nothing but routine items."""
+
+from __future__ import annotations
+
+from statemachine.schema.work import OPEN_WORK, Work
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.programs import is_from_user
+from tests.simulation.cluster.scenario import CONFIGS
+from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.world import World
+
+#: The cluster deletes items only when it applies an entry.
+DELAY_MS = 5 * MINUTE_MS
+
+
+class FinishedWorkOracle:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: The finished items of the previous check. Only the configs that nobody deletes count.
+        self._items: list[Work] = []
+
+    def observe_restore(self) -> None:
+        self._items = []
+
+    def check_items(self) -> None:
+        state = self._world.state
+        for item in self._items:
+            if item.work not in state.work:
+                self._check_deletion(item)
+        items = state.work.values()
+        self._items = [item for item in items if item.status not in OPEN_WORK and item.spec.config in CONFIGS]
+        self._check_limit()
+
+    def _check_deletion(self, item: Work) -> None:
+        state = self._world.state
+        is_protected = is_from_user(item) or item.spec.work_type == "training" or not state.retention.pipeline_items
+        min_age_ms = state.retention.work_ms if is_protected else HOUR_MS
+        age_ms = state.now_ms - item.finished_at_ms
+        if age_ms < min_age_ms:
+            self._world.findings.report(Rule.FILES, f"{item.work} was deleted after {age_ms // MINUTE_MS} minutes")
+
+    def _check_limit(self) -> None:
+        state = self._world.state
+        limit = state.retention.pipeline_items
+        selfplay_items = [
+            item for item in self._items if item.origin and item.spec.work_type == "selfplay" and not is_from_user(item)
+        ]
+        old_count = sum(state.now_ms - item.finished_at_ms > HOUR_MS + DELAY_MS for item in selfplay_items)
+        # Each rented machine can keep the item of its last job.
+        if limit and len(selfplay_items) > limit and old_count > len(state.index.useful_jobs):
+            description = f"{len(selfplay_items)} finished self-play items exceed the limit of {limit}"
+            self._world.findings.report(Rule.LEFTOVERS, description)
