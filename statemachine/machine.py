@@ -219,12 +219,8 @@ class StateMachine:
         for due, table, key in stuck:
             queue.schedule(table, key, due)
         if queue.finished_routine_items:
-            self._delete_surplus_items(after.clock_ms)
-
-    def _delete_surplus_items(self, now_ms: int) -> None:
-        for item in work_retention.list_surplus_items(self.state, now_ms, MAX_SURPLUS_ITEMS_PER_ENTRY):
-            if isinstance(self._run_transaction(work_retention.delete_surplus_item, item), Done):
-                self.state.index.unschedule("work", item.work)
+            for item in work_retention.list_surplus_items(state, after.clock_ms, MAX_SURPLUS_ITEMS_PER_ENTRY):
+                self._run_transaction(work_retention.delete_surplus_item, item)
 
     def _run_transaction(self, handler: Handler, argument: object) -> Result:
         txn = self._txn

@@ -183,7 +183,9 @@ class WorkIndexes(DeadlineQueue):
     def _update_finished_routine_items(self, key: str, old: Work | None, new: Work | None) -> None:
         if old is not None and old.status not in OPEN_WORK:
             self.finished_routine_items.discard((old.finished_at_ms, key))
-        if new is not None and new.status not in OPEN_WORK:
+        if new is None:
+            self.unschedule("work", key)
+        elif new.status not in OPEN_WORK:
             self.finished_routine_items.add((new.finished_at_ms, key))
 
     def _update_refcounts_of_kept_artifacts(self, old: Work | None, new: Work | None) -> None:

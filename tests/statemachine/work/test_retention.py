@@ -11,7 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.origins import ROUTINE_PURPOSES, Creator, Purpose, RowOrigin
 from statemachine.commands.work import AddWork4, CancelWork, RetryWork
 from statemachine.errors import Rejected
-from statemachine.feature_levels import PIPELINE_ITEM_LIMIT
+from statemachine.feature_levels import PIPELINE_ITEM_LIMIT, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes.rental_use import find_last_use_ms
 from statemachine.settings import Machine, Rented, Retention, Timing
 from statemachine.work import retention
@@ -84,6 +84,12 @@ def test_only_routine_items_of_the_pipeline_are_deleted(purpose, creator):
     assert set(cluster.state.work) == ({"w2"} if is_routine else {"w1", "w2"})
 
 
+def test_the_deletion_of_items_without_jobs_creates_no_totals():
+    cluster = start_cluster(1, add_item("w1"), CancelWork("w1"), add_item("w2"), CancelWork("w2"))
+    cluster.advance_time(MIN_RETENTION_MS)
+    assert (set(cluster.state.work), cluster.state.totals) == ({"w2"}, {})
+
+
 def test_a_retried_item_is_not_deleted():
     cluster = start_cluster(1, add_item("w1"), CancelWork("w1"), *run_item("w2"), RetryWork("w1"))
     assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == {"w1", "w2"}
@@ -114,10 +120,11 @@ def test_a_rented_machine_keeps_its_last_useful_job(is_still_rented):
 
 
 @pytest.mark.parametrize(
-    ("initial_level", "limit"), [(PIPELINE_ITEM_LIMIT - 1, 0), (PIPELINE_ITEM_LIMIT, retention.DEFAULT_PIPELINE_ITEMS)]
+    ("initial_level", "limit"),
+    [(PIPELINE_ITEM_LIMIT - 1, 0), (SUPPORTED_FEATURE_LEVEL, retention.DEFAULT_PIPELINE_ITEMS)],
 )
 def test_only_a_new_cluster_has_a_limit_by_default(initial_level, limit):
-    cluster = given(CREATE_CLUSTER, RaiseFeatureLevel(PIPELINE_ITEM_LIMIT), level=initial_level)
+    cluster = given(CREATE_CLUSTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), level=initial_level)
     assert get_pipeline_item_limit(cluster.state) == limit
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)))
     assert get_pipeline_item_limit(cluster.state) == limit
