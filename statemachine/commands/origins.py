@@ -56,12 +56,10 @@ LOOP_PURPOSES = frozenset(
         *(Purpose.EQUAL_TIME, Purpose.REGRESSION_CHECK, Purpose.RATING),
     }
 )
-#: Self-play and matches, whose items become more numerous with the size of the fleet.
+#: Self-play and matches, whose items are numerous, and whose results are stored in other rows. The results of a
+#: calibration exist only in its items.
 ROUTINE_PURPOSES = frozenset(
-    {
-        *(Purpose.SELFPLAY, Purpose.GATING, Purpose.EQUAL_TIME, Purpose.REGRESSION_CHECK, Purpose.RATING),
-        *(Purpose.CALIBRATION, Purpose.AUDIT),
-    }
+    {Purpose.SELFPLAY, Purpose.GATING, Purpose.EQUAL_TIME, Purpose.REGRESSION_CHECK, Purpose.RATING}
 )
 #: The stages that produce games or models.
 STAGE_PURPOSES = frozenset({Purpose.INITIAL, Purpose.SELFPLAY, Purpose.TRAINING})

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import asdict
 
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.origins import ROUTINE_PURPOSES, Creator, Purpose, RowOrigin
+from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.work import AddWork4, CancelWork, RetryWork
 from statemachine.errors import Rejected
 from statemachine.feature_levels import PIPELINE_ITEM_LIMIT, SUPPORTED_FEATURE_LEVEL
@@ -80,7 +80,8 @@ def test_an_item_that_has_just_finished_is_retained():
 def test_only_routine_items_of_the_pipeline_are_deleted(purpose, creator):
     cluster = start_cluster(1, add_item("w1", purpose, creator), CancelWork("w1"), *run_item("w2"))
     cluster.advance_time(MIN_RETENTION_MS)
-    is_routine = creator is Creator.PIPELINE and purpose in ROUTINE_PURPOSES
+    routine_purposes = ("selfplay", "gating", "equal_time", "regression_check", "rating")
+    is_routine = creator is Creator.PIPELINE and purpose in routine_purposes
     assert set(cluster.state.work) == ({"w2"} if is_routine else {"w1", "w2"})
 
 
