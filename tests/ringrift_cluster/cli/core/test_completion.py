@@ -29,6 +29,12 @@ pytestmark = pytest.mark.system
 NODE = "127.0.0.1:8770"
 
 
+@pytest.fixture(autouse=True)
+def hide_parent_shell(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A shell that has started pytest would take precedence over the `SHELL` of a test."""
+    monkeypatch.setattr(os, "getppid", os.getpid)
+
+
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     fleet = Fleet(peers=0)
