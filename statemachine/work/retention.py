@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from statemachine.feature_levels import PIPELINE_ITEM_LIMIT
+from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -45,6 +46,9 @@ def list_surplus_items(state: State, now_ms: int, max_count: int) -> list[Work]:
 def _is_item_needed(state: State, item: Work) -> bool:
     if not state.row_deadline_ms("work", item.work):
         return True  # The item would outlast `retention.work_ms` too.
+    test = state.gauntlets.get(item.spec.gauntlet)
+    if test is not None and test.status is GauntletStatus.RUNNING:
+        return True  # The items show which openings the test has used.
     jobs = _iter_jobs_of_item(state.jobs, item)
     return any(job.actual in LIVE_JOB or _is_last_use_of_rented_machine(state, job) for job in jobs)
 

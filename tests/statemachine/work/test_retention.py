@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 
 import pytest
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.work import AddWork4, CancelWork, RetryWork
 from statemachine.errors import Rejected
@@ -19,6 +20,7 @@ from statemachine.work.retention import compute_job_history_ms, get_pipeline_ite
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.state_machine import (
+    CONFIG,
     StateMachineCluster,
     Step,
     add_work,
@@ -26,10 +28,12 @@ from tests.support.state_machine import (
     change_setting,
     complete_job,
     define_template,
+    digest_of,
     fail_job,
     given,
     join_node,
     start_job,
+    train_candidate,
 )
 
 MIN_RETENTION_MS = 20_000
@@ -89,6 +93,20 @@ def test_the_deletion_of_items_without_jobs_creates_no_totals():
     cluster = start_cluster(1, add_item("w1"), CancelWork("w1"), add_item("w2"), CancelWork("w2"))
     cluster.advance_time(MIN_RETENTION_MS)
     assert (set(cluster.state.work), cluster.state.totals) == ({"w2"}, {})
+
+
+def test_a_failed_item_is_retained_until_its_failure_is_cleared():
+    cluster = start_cluster(1, *run_item("w1"), *run_item("w2"), *run_item("bad")[:-1], fail_job("bad"))
+    assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == {"w2", "bad"}
+    cluster.apply_steps(*run_item("w3"))
+    assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == {"w3"}
+
+
+def test_the_items_of_a_running_test_are_retained():
+    test = StartGauntlet("gate", CONFIG, digest_of("m1"), "random")
+    item = replace(add_item("w1", Purpose.GATING), work_type="evaluation", gauntlet="gate")
+    cluster = start_cluster(1, *train_candidate("m1"), test, item, CancelWork("w1"), *run_item("w2"))
+    assert "w1" in cluster.advance_time(MIN_RETENTION_MS).state.work
 
 
 def test_a_retried_item_is_not_deleted():
@@ -162,7 +180,7 @@ def test_the_state_stays_bounded_and_a_restarted_replica_deletes_the_same_items(
         assert replica.chain == cluster.machine.chain
         if rng.random() < 0.05:
             replica = cluster.copy_via_snapshot().machine
-    assert len(cluster.state.work) == limit
+    assert len(cluster.state.index.finished_routine_items) == limit
     assert len(cluster.state.index.deadlines) < 4 * limit
     assert not cluster.machine.internal_errors
     check_rows(cluster.state)

@@ -42,9 +42,8 @@ class FinishedWorkOracle:
     def _check_limit(self) -> None:
         state = self._world.state
         limit = state.retention.pipeline_items
-        selfplay_items = [
-            item for item in self._items if item.origin and item.spec.work_type == "selfplay" and not is_from_user(item)
-        ]
+        items = (item for item in self._items if item.origin and not is_from_user(item))
+        selfplay_items = [item for item in items if item.spec.work_type == "selfplay" and item.status != "failed"]
         old_count = sum(state.now_ms - item.finished_at_ms > HOUR_MS + DELAY_MS for item in selfplay_items)
         # Each rented machine can keep the item of its last job.
         if limit and len(selfplay_items) > limit and old_count > len(state.index.useful_jobs):
