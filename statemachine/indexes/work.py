@@ -59,8 +59,8 @@ class WorkIndexes(DeadlineQueue):
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The entries of `failed` whose failure has not been cleared. `run` reports a failed command itself.
         self.open_failures: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
-        #: (finished_at_ms, work ID) of the pipeline's finished items that have one of the `ROUTINE_PURPOSES`. Open
-        #: failures are left out, because alerts and retry delays depend on them.
+        #: (finished_at_ms, work ID) of the pipeline's finished items that have one of the `ROUTINE_PURPOSES`. Failed
+        #: items are left out, because alerts and retry delays depend on them.
         self.finished_routine_items: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
@@ -186,7 +186,7 @@ class WorkIndexes(DeadlineQueue):
             self.finished_routine_items.discard((old.finished_at_ms, key))
         if new is None:
             self.unschedule("work", key)
-        elif new.status not in OPEN_WORK and (new.status is not _FAILED or new.cleared):
+        elif new.status not in OPEN_WORK and new.status is not _FAILED:
             self.finished_routine_items.add((new.finished_at_ms, key))
 
     def _update_refcounts_of_kept_artifacts(self, old: Work | None, new: Work | None) -> None:

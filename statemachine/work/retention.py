@@ -12,6 +12,7 @@ from statemachine.feature_levels import PIPELINE_ITEM_LIMIT
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.work import checkpoints, gang_members
@@ -50,16 +51,15 @@ def _is_item_needed(state: State, item: Work) -> bool:
     if test is not None and test.status is GauntletStatus.RUNNING:
         return True  # The items show which openings the test has used.
     jobs = _iter_jobs_of_item(state.jobs, item)
-    return any(job.actual in LIVE_JOB or _is_last_use_of_rented_machine(state, job) for job in jobs)
+    return any(job.actual in LIVE_JOB or _is_job_needed_by_autoscaler(state, job) for job in jobs)
 
 
-def _is_last_use_of_rented_machine(state: State, job: Job) -> bool:
-    """Without this job, the autoscaler would conclude that the machine has never worked."""
-    useful_jobs = state.index.useful_jobs.get(job.peer)
-    if useful_jobs is None or job.peer not in state.machines():
+def _is_job_needed_by_autoscaler(state: State, job: Job) -> bool:
+    """The autoscaler judges a rented machine by its last useful job, and by the jobs that have failed since."""
+    if not job.peer.startswith(RENTED_NAME_PREFIX) or job.peer not in state.machines():
         return False
-    _, last_job = next(reversed(useful_jobs))
-    return last_job == job.job
+    last_useful_job = next(reversed(state.index.useful_jobs.get(job.peer, ())), None)
+    return last_useful_job is None or (job.finished_at_ms, job.job) >= last_useful_job
 
 
 def delete_surplus_item(txn: Txn, item: Work) -> None:

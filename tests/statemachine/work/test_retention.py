@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
-from statemachine.commands.work import AddWork4, CancelWork, RetryWork
+from statemachine.commands.work import AddWork4, CancelWork, DismissFailures, RetryWork
 from statemachine.errors import Rejected
 from statemachine.feature_levels import PIPELINE_ITEM_LIMIT, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes.rental_use import find_last_use_ms
@@ -95,11 +95,13 @@ def test_the_deletion_of_items_without_jobs_creates_no_totals():
     assert (set(cluster.state.work), cluster.state.totals) == ({"w2"}, {})
 
 
-def test_a_failed_item_is_retained_until_its_failure_is_cleared():
+@pytest.mark.parametrize("clearing_steps", [(), (DismissFailures(work="bad"),), run_item("w3")])
+def test_a_failed_item_is_retained(clearing_steps):
     cluster = start_cluster(1, *run_item("w1"), *run_item("w2"), *run_item("bad")[:-1], fail_job("bad"))
-    assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == {"w2", "bad"}
-    cluster.apply_steps(*run_item("w3"))
-    assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == {"w3"}
+    cluster.apply_steps(*clearing_steps)
+    items = cluster.advance_time(MIN_RETENTION_MS).state.work
+    assert len(items) == 2
+    assert bool(items["bad"].cleared) is bool(clearing_steps)
 
 
 def test_the_items_of_a_running_test_are_retained():
@@ -139,6 +141,22 @@ def test_a_rented_machine_keeps_its_last_useful_job(is_still_rented):
 
 
 @pytest.mark.parametrize(
+    ("useful_item", "retained_items"), [(None, {"w2"}), ("w1", {"w1", "w2"}), ("w3", {"w3"})], ids=str
+)
+def test_a_rented_machine_keeps_the_jobs_that_failed_since_its_last_useful_job(useful_item, retained_items):
+    machine = Machine(rented=Rented("l4", 60))
+    cluster = start_cluster(1, join_node(RENTED_NODE), change_setting(f"machine/{RENTED_NODE}", machine))
+    for name in ("w1", "w2", "w3", "w4"):
+        cluster.advance_time(1_000)
+        if name == "w2":
+            item = replace(add_item(name), max_attempts=2)
+            cluster.apply_steps(item, assign_work(name, RENTED_NODE), start_job(name), fail_job(name), CancelWork(name))
+        else:
+            cluster.apply_steps(*run_item(name, RENTED_NODE if name == useful_item else "a"))
+    assert set(cluster.advance_time(MIN_RETENTION_MS).state.work) == retained_items
+
+
+@pytest.mark.parametrize(
     ("initial_level", "limit"),
     [(PIPELINE_ITEM_LIMIT - 1, 0), (SUPPORTED_FEATURE_LEVEL, retention.DEFAULT_PIPELINE_ITEMS)],
 )
@@ -172,7 +190,9 @@ def test_the_state_stays_bounded_and_a_restarted_replica_deletes_the_same_items(
         name = f"w{number}"
         cluster.apply_steps(join_node("a", incarnation=number + 2), add_item(name))
         completion = run_item(name)[1:]
-        cluster.apply_steps(*rng.choice((completion, (*completion[:2], fail_job(name)), (CancelWork(name),))))
+        endings = (completion, (*completion[:2], fail_job(name)), (CancelWork(name),))
+        (steps,) = rng.choices(endings, weights=(6, 1, 3))
+        cluster.apply_steps(*steps)
         cluster.advance_time(rng.choice((2_000, 4_000)))
         for index, term, entry in cluster.log:
             if index > replica.index:
@@ -180,8 +200,9 @@ def test_the_state_stays_bounded_and_a_restarted_replica_deletes_the_same_items(
         assert replica.chain == cluster.machine.chain
         if rng.random() < 0.05:
             replica = cluster.copy_via_snapshot().machine
-    assert len(cluster.state.index.finished_routine_items) == limit
-    assert len(cluster.state.index.deadlines) < 4 * limit
+    failed_count = sum(item.status == "failed" for item in cluster.state.work.values())
+    assert len(cluster.state.work) == limit + failed_count
+    assert len(cluster.state.index.deadlines) < 4 * limit + 2 * failed_count
     assert not cluster.machine.internal_errors
     check_rows(cluster.state)
     check_indexes(cluster.state)

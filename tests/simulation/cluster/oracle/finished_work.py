@@ -33,8 +33,8 @@ class FinishedWorkOracle:
 
     def _check_deletion(self, item: Work) -> None:
         state = self._world.state
-        is_protected = is_from_user(item) or item.spec.work_type == "training" or not state.retention.pipeline_items
-        min_age_ms = state.retention.work_ms if is_protected else HOUR_MS
+        is_protected = is_from_user(item) or item.spec.work_type == "training" or item.status == "failed"
+        min_age_ms = HOUR_MS if state.retention.pipeline_items and not is_protected else state.retention.work_ms
         age_ms = state.now_ms - item.finished_at_ms
         if age_ms < min_age_ms:
             self._world.findings.report(Rule.FILES, f"{item.work} was deleted after {age_ms // MINUTE_MS} minutes")
@@ -45,7 +45,8 @@ class FinishedWorkOracle:
         items = (item for item in self._items if item.origin and not is_from_user(item))
         selfplay_items = [item for item in items if item.spec.work_type == "selfplay" and item.status != "failed"]
         old_count = sum(state.now_ms - item.finished_at_ms > HOUR_MS + DELAY_MS for item in selfplay_items)
-        # Each rented machine can keep the item of its last job.
-        if limit and len(selfplay_items) > limit and old_count > len(state.index.useful_jobs):
+        # Each rented machine can keep the items of its last useful job and of its failed jobs.
+        retained_count = len(state.index.useful_jobs) + sum(map(len, state.index.wasted_jobs.values()))
+        if limit and len(selfplay_items) > limit and old_count > retained_count:
             description = f"{len(selfplay_items)} finished self-play items exceed the limit of {limit}"
             self._world.findings.report(Rule.LEFTOVERS, description)
