@@ -9,12 +9,14 @@ from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.branches import TakeOverBranch
+from statemachine.commands.jobs import FailJob
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
 from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
+from tests.simulation.cluster.checkpoints import LOAD_ERROR
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.excuses import can_nodes_run_item, is_healthy_gpu_node, needs_operator
 from tests.simulation.cluster.oracle.training import TrainingOracle
@@ -28,6 +30,8 @@ MAX_SILENCE_MS = 3 * HOUR_MS
 #: An automatic generation has about two hours of self-play, and self-play continues while that generation trains.
 MAX_PLAYING_MS = 150 * MINUTE_MS
 CHECK_INTERVAL_MS = 5 * MINUTE_MS
+#: An attempt that cannot load a torn checkpoint returns its item to the queue, where the item waits for GPUs again.
+FAILED_LOAD_MS = 15 * MINUTE_MS
 #: The time in which a running node must notice that its orphan has been registered.
 MAX_REGISTRATION_MS = 10 * MINUTE_MS
 
@@ -47,12 +51,15 @@ class ProgressOracle:
         self._attempts_ms: Counter[str] = Counter()
         #: The time for which each config has had no GPU since its last model, weighted by the GPUs of other trainers.
         self._displaced_ms: Counter[str] = Counter()
+        #: How often each config's training has failed to load a torn checkpoint since its last model.
+        self._failed_loads: Counter[str] = Counter()
         #: The configs that have had several branches at once since their last model.
         self._slowed_by_branches: set[str] = set()
         #: The selected code version of each config that has reached its generation limit.
         self._versions_at_limit: dict[str, str] = {}
         world.cluster.observers.append(self._check_registration)
         world.cluster.observers.append(self._observe_cancellation)
+        world.cluster.observers.append(self._observe_failed_load)
         world.cluster.observers.append(self._observe_branch_promotion)
         training.head_observers.append(self._observe_head)
 
@@ -63,7 +70,13 @@ class ProgressOracle:
 
     def _observe_head(self, key: str, _model: str) -> None:
         del self._played_ms[key], self._training_ms[key], self._attempts_ms[key], self._displaced_ms[key]
+        del self._failed_loads[key]
         self._slowed_by_branches.discard(key)
+
+    def _observe_failed_load(self, command: Command) -> None:
+        if isinstance(command, FailJob) and command.error == LOAD_ERROR:
+            job = self._world.state.jobs[command.job]
+            self._failed_loads[job.config] += is_stage_item(self._world.state.work[job.work])
 
     def _observe_cancellation(self, command: Command) -> None:
         """A user who cancels a training item that has started discards its progress."""
@@ -163,6 +176,7 @@ class ProgressOracle:
         training_ms = max(self._training_ms[key] - USUAL_MINUTES * MINUTE_MS, 0)
         if training_ms:
             training_ms = max(training_ms, self._attempts_ms[key] - USUAL_MINUTES * MINUTE_MS)
+        training_ms += self._failed_loads[key] * FAILED_LOAD_MS
         own_ms = min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
         return own_ms + min(self._displaced_ms[key], MAX_SILENCE_MS)
 
