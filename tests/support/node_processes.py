@@ -215,13 +215,14 @@ class TestCluster:
 
     def start_nodes(self) -> None:
         """Start the nodes that are laid out, and wait until all of them are ready."""
-        # A new cluster is ready a moment before its leader raises the feature level.
+        # A new cluster is ready a moment before its leader raises the feature level, and before its nodes have joined.
         has_data = any((node.folder / "raft").exists() for node in self.nodes.values())
         level = 1 if has_data else SUPPORTED_FEATURE_LEVEL
+        peer_count = 0 if has_data else len(self.nodes)
 
         def is_ready(node: NodeProcess) -> bool:
             status = node.get("/status")
-            return bool(status["ready"] and status["feature_level"] >= level)
+            return bool(status["ready"] and status["feature_level"] >= level and status["alive_peers"] >= peer_count)
 
         for node in self.nodes.values():
             node.start()
