@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import takewhile
 
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.query_results import Alarm
@@ -13,20 +14,42 @@ from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.inputs import FETCH_FAILURE
 from tests.simulation.cluster.machines import GANG_NETWORK
 from tests.simulation.cluster.programs import BREAKABLE_STAGES
+from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 
+#: The documented delays of training after 3, 4, 5 and more consecutive models have failed their baseline check.
+REFUSAL_DELAYS_MS = {3: 10 * MINUTE_MS, 4: 20 * MINUTE_MS, 5: 40 * MINUTE_MS, 6: 80 * MINUTE_MS}
 
-def needs_operator(alerts: Iterable[Alarm], key: str) -> bool:
+
+def needs_operator(world: World, alerts: Iterable[Alarm], key: str) -> bool:
     """Return whether an alert reports one of the cases that `docs/internals/guarantees.md` leaves to an operator."""
-    return any(_asks_for_operator(alert, key) for alert in alerts)
+    return any(_asks_for_operator(world, alert, key) for alert in alerts)
 
 
-def _asks_for_operator(alert: Alarm, key: str) -> bool:
+def _asks_for_operator(world: World, alert: Alarm, key: str) -> bool:
     if alert.kind == "no_program":
         return True  # Without the code, no config can run, so this alert need not name one.
     if alert.kind == "dead_letters":
         return alert.config == key and alert.work_type in BREAKABLE_STAGES  # No other program keeps failing.
+    if alert.kind == "unserved_champion" and alert.count > 1 and _is_champion_unreachable(world, key):
+        return True  # The alert counts all such champions, but names only one.
     return alert.kind in ("unserved_champion", "training_state_unavailable") and is_about_config(alert, key)
+
+
+def _is_champion_unreachable(world: World, key: str) -> bool:
+    champion = world.state.index.champions.get(key)
+    disks = (machine.disk for machine in world.machines.values() if machine.is_reachable)
+    return champion is not None and not any(champion in disk.files for disk in disks)
+
+
+def is_delayed_by_refused_models(world: World, key: str) -> bool:
+    state = world.state
+    models = (state.models[digest] for _, digest in reversed(state.index.models.get(key, ())))
+    refused_models = list(takewhile(lambda model: model.evidence and model.evidence.kind == "validation", models))
+    delay_ms = REFUSAL_DELAYS_MS.get(min(len(refused_models), max(REFUSAL_DELAYS_MS)))
+    if delay_ms is None or not state.configs()[key].training.is_independent:
+        return False
+    return state.now_ms - refused_models[0].created_at_ms <= delay_ms
 
 
 def is_about_config(alert: Alarm, key: str) -> bool:

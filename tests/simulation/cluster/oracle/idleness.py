@@ -14,7 +14,12 @@ from statemachine.query_results import Alarm
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.oracle.excuses import is_healthy_gpu_node, is_node_idle, needs_operator
+from tests.simulation.cluster.oracle.excuses import (
+    is_delayed_by_refused_models,
+    is_healthy_gpu_node,
+    is_node_idle,
+    needs_operator,
+)
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 
@@ -53,7 +58,7 @@ class IdlenessOracle:
         idle_share = self._count_gpus(idle_nodes) / max(self._count_gpus(healthy_nodes), 1)
         waiting_keys = []
         for key, config in state.configs().items():
-            may_play = self._may_fill_fleet(key, config) and not needs_operator(alerts, key)
+            may_play = self._may_fill_fleet(key, config) and not needs_operator(world, alerts, key)
             sample = self._take_sample(key, idle_share) if may_play else Sample()
             self._samples[key].append(sample)
             self._check_share(key)
@@ -84,7 +89,7 @@ class IdlenessOracle:
         items = (item for item in self._world.state.work.values() if item.spec.config == key)
         stages = [item for item in items if item.spec.work_type not in ("selfplay", "evaluation")]
         stages = list(filter(is_stage_item, stages))
-        if any(map(self._awaits_repetition, stages)):
+        if any(map(self._awaits_repetition, stages)) or is_delayed_by_refused_models(self._world, key):
             return Sample()
         return Sample(not any(item.status in OPEN_WORK for item in stages), idle_share)
 

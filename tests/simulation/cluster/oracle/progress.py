@@ -118,7 +118,7 @@ class ProgressOracle:
         now_ms = self._world.now_ms
         for key in self._explained_at_ms:
             has_limit_event = self._observe_generation_limit(key)
-            if has_limit_event or key in self._world.state.paused_configs or needs_operator(alerts, key):
+            if has_limit_event or key in self._world.state.paused_configs or needs_operator(self._world, alerts, key):
                 self._explained_at_ms[key] = now_ms
             self._played_ms[key] += int(CHECK_INTERVAL_MS * self._measure_use_of_share(key))
             self._attempts_ms[key] += CHECK_INTERVAL_MS * self._is_training(key)
@@ -178,7 +178,7 @@ class ProgressOracle:
             training_ms = max(training_ms, self._attempts_ms[key] - USUAL_MINUTES * MINUTE_MS)
         training_ms += self._failed_loads[key] * FAILED_LOAD_MS
         own_ms = min(training_ms + MAX_SILENCE_MS * self._lacks_share_for_generation(key), MAX_SILENCE_MS)
-        return own_ms + min(self._displaced_ms[key], MAX_SILENCE_MS)
+        return own_ms + min(self._displaced_ms[key], 2 * MAX_SILENCE_MS)
 
     def _has_several_branches(self, key: str) -> bool:
         branches = self._world.state.index.branches.get(key, {}).values()

@@ -22,6 +22,7 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Defect
 from tests.simulation.cluster.oracle.excuses import (
     can_nodes_run_item,
+    is_delayed_by_refused_models,
     is_healthy_gpu_node,
     is_node_idle,
     needs_operator,
@@ -102,7 +103,7 @@ class RecoveryOracle:
             # An alert can end just before the limit, so it is also read half way.
             if waited_ms < wait.limit_ms and waited_ms != wait.limit_ms // 2:
                 continue
-            if wait.config and needs_operator(collect_all_alerts(world.state), wait.config):
+            if wait.config and needs_operator(world, collect_all_alerts(world.state), wait.config):
                 self._waiting_since_ms[wait] = world.now_ms
             elif waited_ms >= wait.limit_ms:
                 world.findings.report(Rule.RECOVERY, f"for {wait.limit_ms / MINUTE_MS:g} min, {wait.description}")
@@ -206,7 +207,7 @@ class RecoveryOracle:
         now_ms = self._world.now_ms
         if now_ms <= max(self._delayed_until_ms.get(key, 0), self._transferred_at_ms.get(key, 0)):
             return False
-        return not any(map(self._is_worth_waiting_for, jobs))
+        return not any(map(self._is_worth_waiting_for, jobs)) and not is_delayed_by_refused_models(self._world, key)
 
     def _waits_for_training_of_user(self, key: str, ready_items: list[Work]) -> bool:
         """A config runs one training job at a time, so the pipeline's item must wait for a user's running job."""
