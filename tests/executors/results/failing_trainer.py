@@ -45,6 +45,9 @@ def main():
         distributed.init_process_group("gloo")
         distributed.barrier()
         if not is_last_worker:
+            if "--record" in sys.argv:
+                # torchrun crashes if it terminates a worker that is just writing its error file.
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
             distributed.barrier()
     if not is_last_worker:
         signal.pause()
