@@ -140,9 +140,7 @@ def test_a_rented_machine_keeps_its_last_useful_job(is_still_rented):
     assert bool(find_last_use_ms(cluster.state, RENTED_NODE)) is is_still_rented
 
 
-@pytest.mark.parametrize(
-    ("useful_item", "retained_items"), [(None, {"w2"}), ("w1", {"w1", "w2"}), ("w3", {"w3"})], ids=str
-)
+@pytest.mark.parametrize(("useful_item", "retained_items"), [(None, {"w2"}), ("w1", {"w1", "w2"}), ("w3", {"w3"})])
 def test_a_rented_machine_keeps_the_jobs_that_failed_since_its_last_useful_job(useful_item, retained_items):
     machine = Machine(rented=Rented("l4", 60))
     cluster = start_cluster(1, join_node(RENTED_NODE), change_setting(f"machine/{RENTED_NODE}", machine))
