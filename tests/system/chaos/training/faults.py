@@ -93,7 +93,8 @@ def restore(site: Site) -> None:
     site.train("weak", start)
     site.train("strong")
     site.train("weak")
-    site.take_training_job()  # This job is running when the voters are lost.
+    running_job = site.take_training_job().job  # This job is running when the voters are lost.
+    site.oracle.forgotten_jobs.add(running_job)
     site.wait_for_replication()
     for node in [node for node in site.nodes.values() if node.role == "voter"]:
         node.kill()

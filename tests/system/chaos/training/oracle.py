@@ -47,6 +47,8 @@ class DiskOracle:
     window_games: int
     #: Every file that a disk has had, by digest.
     seen: dict[str, Record] = field(default_factory=dict)
+    #: The jobs that a restored cluster does not know. It refuses their outputs, and repeats their work.
+    forgotten_jobs: set[int] = field(default_factory=set)
     _seen_on_storage: set[str] = field(default_factory=set)
 
     def select_needed_files(self, champion: str) -> dict[str, str]:
@@ -57,6 +59,7 @@ class DiskOracle:
             state = self.seen[state_digest]
             needed[state_digest] = f"the newest state (of {state.trainings} jobs)"
             models = [digest for digest in self._list_files("model") if _is_model_of_state(self.seen[digest], state)]
+            models = [digest for digest in models if self.seen[digest].job not in self.forgotten_jobs]
             needed |= dict.fromkeys(models[-1:], "the model of the newest state")
         if champion in self.seen:
             needed[champion] = "the champion"

@@ -72,6 +72,13 @@ def test_a_partial_model_replaces_the_model_of_its_input_state(oracle: DiskOracl
     assert oracle.select_needed_files("champion").keys() == NEEDED - {"model"} | {"partial"}
 
 
+def test_the_partial_model_of_a_forgotten_job_does_not_replace_a_model(oracle: DiskOracle) -> None:
+    oracle.forgotten_jobs.add(40)
+    partial = {"partial": Record("model", 40, 4, "partial")}
+    assert len(oracle.find_losses({"storage": without("model") | partial}, "champion")) == 1
+    assert not oracle.find_losses({"storage": FILES}, "champion")
+
+
 def test_the_trainer_counts_its_state_and_sees_orphaned_states(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("state", "out", "verdicts", "node/artifacts/orphans"):
         (tmp_path / name).mkdir(parents=True)
