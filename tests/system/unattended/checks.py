@@ -26,8 +26,8 @@ NODE_COUNT, VOTER_COUNT = 6, 3
 #: A younger node process is still filling its caches and its Raft log.
 MIN_NODE_AGE_S = 1800
 #: The amount of each resource that a node may gain per hour, and the amount by which it varies with the node's jobs.
-#: Memory grows with the retained work items and events.
-MAX_GROWTH = {"memory_bytes": (30 << 20, 0), "open_files": (0, 10), "threads": (0, 3), "processes": (0, 3)}
+#: Memory grows with the retained work items, events and log entries, by up to 33 MiB per hour with this workload.
+MAX_GROWTH = {"memory_bytes": (45 << 20, 0), "open_files": (0, 10), "threads": (0, 3), "processes": (0, 3)}
 #: The intervals whose growth is compared. Their median ignores a single step, as from a snapshot or an election.
 GROWTH_INTERVAL_S = 180
 _SUMMARY = re.compile(r"^Cluster +([a-z ]+): (\d+) of (\d+) nodes, (\d+) of (\d+) voters", re.MULTILINE)
@@ -169,6 +169,8 @@ def _find_false_statements(record: Record, sample: Sample, program_times_s: dict
         if health != "healthy" or counts != (NODE_COUNT, NODE_COUNT, VOTER_COUNT, VOTER_COUNT):
             yield f"all machines work, but `status` says: {summary[0]}"
     justified_alerts = LEARNING_ALERTS | OUTAGE_ALERTS if outages else LEARNING_ALERTS
+    if any(outage.machine == sample.responder for outage in outages):
+        justified_alerts |= {"node_degraded"}  # A restarted node responds before its agent has joined.
     for kind, sentence in sample.alerts:
         if kind not in justified_alerts:
             yield f"no fault explains the alert {kind}: {sentence}"

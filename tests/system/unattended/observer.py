@@ -98,6 +98,7 @@ class Observer:
             alerts=tuple((alert.kind, alert.sentence) for alert in status.alarms),
             configs={row.config: self._inspect_config(row.config, row.state, tables) for row in rows},
             usages=tuple(filter(None, map(measure_node, self._site.list_sound_machines()))),
+            responder=status.node_id,
         )
 
     def _connect(self) -> Client:

@@ -79,6 +79,8 @@ class Sample(Struct, frozen=True):
     alerts: tuple[tuple[str, str], ...] = ()
     configs: dict[str, ConfigSample] = {}
     usages: tuple[Usage, ...] = ()
+    #: The node that gave the alerts.
+    responder: str = ""
 
 
 class Record(Struct):

@@ -146,6 +146,8 @@ def test_the_champions_of_the_previous_release_must_survive() -> None:
         (700, {"alerts": ()}),
         (700, {"alerts": (("voter_silent", "voter-2 is unreachable"), ("stalled", ""))}),
         (700, {"error": "no node responds"}),
+        (RETURN_S, {"responder": "voter-1", "alerts": (("node_degraded", ""),)}),
+        (1000, {"responder": "voter-2", "alerts": (("node_degraded", ""),)}),
         (1000, {"text": format_status(DEGRADED, 1000)}),
         (1000, {"alerts": (("stalled", ""),)}),
         (END_S - 20, {"alerts": (("not_learning", ""),)}),
@@ -155,6 +157,13 @@ def test_one_false_status_is_found(at_s: int, values: dict[str, object]) -> None
     record = build_sound_record()
     change_samples(record, at_s, at_s + 1, lambda sample: replace(sample, **values))
     assert len(list(checks.check_status(record))) == 1
+
+
+def test_a_node_that_has_just_returned_may_report_that_it_is_degraded() -> None:
+    record = build_sound_record()
+    values = {"responder": "voter-2", "alerts": (("node_degraded", ""),)}
+    change_samples(record, RETURN_S, RETURN_S + 1, lambda sample: replace(sample, **values))
+    assert not list(checks.check_status(record))
 
 
 @pytest.mark.parametrize("resource", checks.MAX_GROWTH)
