@@ -2,8 +2,9 @@
 
     python -m tests.bench.network_growth [GAME] [--minutes 20]
 
-A real cluster of one voter and one follower with one CPU slot trains a network of 4 channels and no residual block. The
-run ends with the first switch, and fails if there is none within the given minutes of wall time.
+A real cluster of one voter and one follower with one CPU slot trains a network of 1 channel and no residual block. The
+run ends with the first switch, and fails if there is none within the given minutes of wall time. A wider network can
+keep improving for the whole time, and then correctly does not grow.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def train_until_switch(rules: str, cluster: TestCluster, minutes: float) -> bool
         assert result.exit_code == 0, result.output
         print(result.output, flush=True)
 
-    run_command("configs", "create", KEY, "--openspiel", rules, "--channels", "4", "--blocks", "0")
+    run_command("configs", "create", KEY, "--openspiel", rules, "--channels", "1", "--blocks", "0")
     start_s = time.monotonic()
     with Client(url) as client:
         network = first_network = client.config(KEY).network
