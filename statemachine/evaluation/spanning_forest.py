@@ -18,7 +18,9 @@ MAX_CLOSE_ADVANTAGE = 400 / SCALE
 #: A gap is bridged by at most this many results, whose distances are within this range of the smallest one.
 MAX_BRIDGES = 10
 BRIDGE_RANGE = 200 / SCALE
-#: The virtual draws between a model and its relative, where only a baseline connects them. They allow for 250 Elo.
+#: From this advantage on (98 %), luck may explain all of the loser's points, so the gap can be much wider.
+MIN_ROUT_ADVANTAGE = 700 / SCALE
+#: The virtual draws between a model and its relative, where no result places the model. They allow for 250 Elo.
 RELATIVE_DRAWS = 2.0
 #: The number of preceding models whose games against a baseline show how often that baseline wins by luck.
 UPSET_SAMPLE_MODELS = 20
@@ -105,8 +107,15 @@ def grow_forest(
     weak_models = (models.keys() & {win.winner for win in baseline_wins}) - dominant_models
     weak_models -= {win.winner for win in model_wins}
     collapsed_models = {k for k in sorted(weak_models) if len(forest.groups[k]) == 1}
-    _bridge_gaps(forest, [win for win in model_wins if win.loser not in collapsed_models], wins_by_player)
+    bridging_wins = [win for win in model_wins if win.loser not in collapsed_models]
+    # A rout shows only a lower bound of the distance, so it waits until the model's relative has been placed.
+    routs = _find_sole_routs(forest, bridging_wins, relatives, dominant_models)
+    postponed_wins = set(routs.values())
+    _bridge_gaps(forest, [win for win in bridging_wins if win not in postponed_wins], wins_by_player)
     for model, relative in relatives:
+        rout = routs.pop(model, None)
+        if rout is not None and not _is_relative_beyond_rout(forest, rout, model, relative):
+            _bridge_gaps(forest, [rout], wins_by_player)
         if model in dominant_models and not forest.are_joined(model, relative):
             forest.join_relatives(model, relative)
     _bridge_gaps(forest, baseline_wins + model_wins, wins_by_player)
@@ -136,6 +145,37 @@ def _find_dominant_models(
                 dominant_models.add(model)
                 earlier_rates.append(upsets / result.game_count)
     return dominant_models
+
+
+def _find_sole_routs(
+    forest: Forest, wins: Sequence[_Win], relatives: Sequence[tuple[int, int]], dominant_models: Collection[int]
+) -> dict[int, _Win]:
+    """Return the rout of each dominant model that has no other result except wins against baselines.
+
+    A rout is omitted if an earlier pair of `relatives` needs the model's place, or a later pair places the opponent.
+    """
+    result_counts = Counter([player for win in wins for player in (win.winner, win.loser)])
+    routs_by_player = {
+        player: win for win in wins if win.advantage >= MIN_ROUT_ADVANTAGE for player in (win.winner, win.loser)
+    }
+    later_models = {model for model, _ in relatives}
+    earlier_players: set[int] = set()
+    routs = {}
+    for model, relative in relatives:
+        later_models.discard(model)
+        rout = routs_by_player.get(model)
+        if rout is not None and model in dominant_models and model not in earlier_players:
+            is_sole_result = result_counts[model] == 1 and len(forest.groups[model]) == 1
+            if is_sole_result and later_models.isdisjoint((rout.winner, rout.loser)):
+                routs[model] = rout
+        earlier_players.update((model, relative))
+    return routs
+
+
+def _is_relative_beyond_rout(forest: Forest, rout: _Win, model: int, relative: int) -> bool:
+    """Return whether a model's relative is even farther from the model's opponent than the rout shows."""
+    winner, loser = (relative, rout.loser) if model == rout.winner else (rout.winner, relative)
+    return forest.are_joined(winner, loser) and forest.strengths[winner] - forest.strengths[loser] > rout.advantage
 
 
 def _bridge_gaps(forest: Forest, wins: Iterable[_Win], wins_by_player: Mapping[int, Sequence[_Win]]) -> None:

@@ -130,6 +130,46 @@ def test_a_model_that_loses_to_the_baseline_more_often_than_its_ancestors_is_wea
     assert ratings[name(59)] == pytest.approx(600 + 49 * 59, rel=0.01)
 
 
+@pytest.mark.parametrize("upsets", [0, 2])
+@pytest.mark.parametrize("step", [49, -49])
+@pytest.mark.parametrize("model", [40, 42])
+def test_a_rout_does_not_pull_a_model_from_its_ancestor_towards_a_distant_opponent(
+    model: int, step: int, upsets: int
+) -> None:
+    chain = [*build_chain(40, step), expect(name(0 if step > 0 else 39), "random", 1_000)]
+    checks = [(name(n), "random", 40, 0, 0) for n in range(40, model + 1)]
+    winner, loser = (name(model), name(0)) if step > 0 else (name(0), name(model))
+    rout = (winner, loser, 246 - upsets, upsets, 0)
+    without_rout = rate(add_line_of_models(table(*chain, *checks), model + 1))
+    with_rout = rate(add_line_of_models(table(*chain, *checks, rout), model + 1))
+    assert with_rout == pytest.approx(without_rout, abs=1)
+
+
+@pytest.mark.parametrize(("opponent", "wins"), [(39, 0), (39, 246), (30, 0), (30, 246), (0, 123), (0, 226), (0, 238)])
+def test_a_result_that_the_ancestor_would_not_explain_places_the_model(opponent: int, wins: int) -> None:
+    chain = [*build_chain(40, 49), expect(name(0), "random", 1_000)]
+    games = [(name(40), "random", 40, 0, 0), (name(40), name(opponent), wins, 246 - wins, 0)]
+    differences = compute_ratings_relative_to(add_line_of_models(table(*chain, *games), 41), name(opponent))
+    assert differences[name(40)].elo == pytest.approx(400 * math.log10((wins + 0.5) / (246.5 - wins)), abs=5)
+
+
+@pytest.mark.parametrize("wins", [0, 246])
+def test_a_rout_between_the_first_models_with_new_search_settings_counts(wins: int) -> None:
+    champion, child, grandchild = (name(n).replace("@search", "@deeper") for n in (9, 10, 11))
+    ladder = [*build_chain(10, 49), expect(name(0), "random", 100)]
+    checks = [(player, "random", 40, 0, 0) for player in (name(9), champion, child)]
+    games = [(child, champion, wins, 246 - wins, 0), expect(grandchild, child, 49)]
+    ratings = rate(add_line_of_models(table(*ladder, *checks, *games), 12))
+    assert ratings[child] - ratings[champion] == pytest.approx(1_077 if wins else -1_077, abs=5)
+
+
+def test_a_loss_to_a_descendant_does_not_put_a_strong_model_below_the_baseline() -> None:
+    checks = [(name(0), "random", 30, 10, 0), (name(1), "random", 40, 0, 0), (name(2), "random", 40, 0, 0)]
+    routs = [(name(2), name(n), 246, 0, 0) for n in (0, 1)]
+    results = table(*checks, *routs)
+    assert rate(add_line_of_models(results, 3)) == pytest.approx(rate(results))
+
+
 def test_the_scale_continues_after_a_change_of_the_search_settings() -> None:
     champion, candidate = (name(n).replace("@search", "@deeper") for n in (39, 40))
     ladder = [*build_chain(40, 49), expect(name(0), "random", 100)]
