@@ -18,7 +18,7 @@ MAX_CLOSE_ADVANTAGE = 400 / SCALE
 #: A gap is bridged by at most this many results, whose distances are within this range of the smallest one.
 MAX_BRIDGES = 10
 BRIDGE_RANGE = 200 / SCALE
-#: From this advantage on (98 %), luck may explain all of the loser's points, so the gap can be much wider.
+#: A rout is a win with at least this advantage (98 %). Luck may explain all of the loser's points.
 MIN_ROUT_ADVANTAGE = 700 / SCALE
 #: The virtual draws between a model and its relative, where no result places the model. They allow for 250 Elo.
 RELATIVE_DRAWS = 2.0
@@ -108,14 +108,14 @@ def grow_forest(
     weak_models -= {win.winner for win in model_wins}
     collapsed_models = {k for k in sorted(weak_models) if len(forest.groups[k]) == 1}
     bridging_wins = [win for win in model_wins if win.loser not in collapsed_models]
-    # A rout shows only a lower bound of the distance, so it waits until the model's relative has been placed.
+    # A rout shows only a lower bound of the distance, so the rout is postponed until the relative is placed.
     routs = _find_sole_routs(forest, bridging_wins, relatives, dominant_models)
     postponed_wins = set(routs.values())
     _bridge_gaps(forest, [win for win in bridging_wins if win not in postponed_wins], wins_by_player)
     for model, relative in relatives:
         rout = routs.pop(model, None)
         if rout is not None and not _is_relative_beyond_rout(forest, rout, model, relative):
-            _bridge_gaps(forest, [rout], wins_by_player)
+            _bridge_gaps(forest, [rout], {rout.winner: [rout], rout.loser: [rout]})
         if model in dominant_models and not forest.are_joined(model, relative):
             forest.join_relatives(model, relative)
     _bridge_gaps(forest, baseline_wins + model_wins, wins_by_player)
@@ -150,9 +150,11 @@ def _find_dominant_models(
 def _find_sole_routs(
     forest: Forest, wins: Sequence[_Win], relatives: Sequence[tuple[int, int]], dominant_models: Collection[int]
 ) -> dict[int, _Win]:
-    """Return the rout of each dominant model that has no other result except wins against baselines.
+    """Return the rout of each model that has no other result except wins against baselines.
 
-    A rout is omitted if an earlier pair of `relatives` needs the model's place, or a later pair places the opponent.
+    The model and its relative must be dominant, because a collapsed relative says nothing about a model that has
+    recovered. A rout cannot be postponed if an earlier pair of `relatives` includes the model, or a later pair places
+    the model or its opponent.
     """
     result_counts = Counter([player for win in wins for player in (win.winner, win.loser)])
     routs_by_player = {
@@ -164,7 +166,8 @@ def _find_sole_routs(
     for model, relative in relatives:
         later_models.discard(model)
         rout = routs_by_player.get(model)
-        if rout is not None and model in dominant_models and model not in earlier_players:
+        are_dominant = model in dominant_models and relative in dominant_models
+        if rout is not None and are_dominant and model not in earlier_players:
             is_sole_result = result_counts[model] == 1 and len(forest.groups[model]) == 1
             if is_sole_result and later_models.isdisjoint((rout.winner, rout.loser)):
                 routs[model] = rout

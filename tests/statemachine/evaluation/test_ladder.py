@@ -136,8 +136,8 @@ def test_a_model_that_loses_to_the_baseline_more_often_than_its_ancestors_is_wea
 def test_a_rout_does_not_pull_a_model_from_its_ancestor_towards_a_distant_opponent(
     model: int, step: int, upsets: int
 ) -> None:
-    chain = [*build_chain(40, step), expect(name(0 if step > 0 else 39), "random", 1_000)]
-    checks = [(name(n), "random", 40, 0, 0) for n in range(40, model + 1)]
+    chain = build_chain(40, step)
+    checks = [(name(n), "random", 40, 0, 0) for n in range(model + 1)]
     winner, loser = (name(model), name(0)) if step > 0 else (name(0), name(model))
     rout = (winner, loser, 246 - upsets, upsets, 0)
     without_rout = rate(add_line_of_models(table(*chain, *checks), model + 1))
@@ -147,8 +147,8 @@ def test_a_rout_does_not_pull_a_model_from_its_ancestor_towards_a_distant_oppone
 
 @pytest.mark.parametrize(("opponent", "wins"), [(39, 0), (39, 246), (30, 0), (30, 246), (0, 123), (0, 226), (0, 238)])
 def test_a_result_that_the_ancestor_would_not_explain_places_the_model(opponent: int, wins: int) -> None:
-    chain = [*build_chain(40, 49), expect(name(0), "random", 1_000)]
-    games = [(name(40), "random", 40, 0, 0), (name(40), name(opponent), wins, 246 - wins, 0)]
+    chain = build_chain(40, 49)
+    games = [*((name(n), "random", 40, 0, 0) for n in range(41)), (name(40), name(opponent), wins, 246 - wins, 0)]
     differences = compute_ratings_relative_to(add_line_of_models(table(*chain, *games), 41), name(opponent))
     assert differences[name(40)].elo == pytest.approx(400 * math.log10((wins + 0.5) / (246.5 - wins)), abs=5)
 
@@ -168,6 +168,13 @@ def test_a_loss_to_a_descendant_does_not_put_a_strong_model_below_the_baseline()
     routs = [(name(2), name(n), 246, 0, 0) for n in (0, 1)]
     results = table(*checks, *routs)
     assert rate(add_line_of_models(results, 3)) == pytest.approx(rate(results))
+
+
+def test_a_model_that_has_recovered_does_not_get_the_rating_of_its_collapsed_parent() -> None:
+    ladder = [*build_chain(40, 49), expect(name(0), "random", 100)]
+    games = [(name(40), "random", 19, 21, 0), (name(41), "random", 40, 0, 0), (name(41), name(39), 3, 243, 0)]
+    ratings = rate(add_line_of_models(table(*ladder, *games), 42))
+    assert ratings[name(39)] - ratings[name(41)] == pytest.approx(737, abs=5)
 
 
 def test_the_scale_continues_after_a_change_of_the_search_settings() -> None:
