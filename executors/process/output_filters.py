@@ -30,14 +30,32 @@ def wait_for_filters(output: job_output.JobOutput, guard_pid: int) -> None:
     filter_pids = [pid for pid in pids if _reads_from_pipe(pid)]
     if not filter_pids:
         return
-    for pid in set(pids).difference(filter_pids):
-        try:
-            os.kill(pid, signal.SIGKILL)
-        except OSError:
-            continue  # The process has exited, or belongs to another user.
+    # All processes are stopped first, because a shell runs its next command as soon as its child is killed.
+    stopped_pids = _stop_processes(set(pids), set(filter_pids))
+    _signal_processes(stopped_pids, signal.SIGKILL)
     deadline_s = time.monotonic() + MAX_WAIT_S
     while any(map(_has_open_files, filter_pids)) and time.monotonic() < deadline_s:
         output.copy_for(POLL_S)
+
+
+def _stop_processes(pids: set[int], filter_pids: set[int]) -> set[int]:
+    """Stop all processes except filters, including those that were forked after the listing. Return their PIDs."""
+    stopped_pids: set[int] = set()
+    pending_pids = pids - filter_pids
+    while pending_pids:
+        _signal_processes(pending_pids, signal.SIGSTOP)
+        stopped_pids |= pending_pids
+        descendants = {child for pid in pending_pids for child in memory_samples.list_descendants(pid)}
+        pending_pids = {pid for pid in descendants - stopped_pids - filter_pids if not _reads_from_pipe(pid)}
+    return stopped_pids
+
+
+def _signal_processes(pids: set[int], signal_number: int) -> None:
+    for pid in pids:
+        try:
+            os.kill(pid, signal_number)
+        except OSError:
+            continue  # The process has exited, or belongs to another user.
 
 
 def _list_descriptor_paths(pid: int) -> list[str]:

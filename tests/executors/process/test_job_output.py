@@ -71,11 +71,25 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
     assert read_whole_log(tmp_path) == b"2\n1\n"
 
 
-@pytest.mark.parametrize("redirection", ["", "exec > >(cat); "])
-def test_a_background_process_prints_nothing_after_the_program(tmp_path: Path, redirection: str) -> None:
-    # A filter is spared for a second, and the process would print well within that time.
-    until_exit = "until grep -qs zombie /proc/$$/status; do sleep 0.01; done"
-    script = f"{redirection}({until_exit}; sleep 0.9; echo later) & echo last"
+@pytest.mark.parametrize("redirection", ["", "exec > >(cat); ", "exec > >(tac); "])
+@pytest.mark.parametrize(
+    "background_commands",
+    [
+        pytest.param("( (touch ready$n; exec sleep 600); echo later) &", id="waits for its child"),
+        pytest.param(
+            "exec 9> lock$n; flock 9; sleep 600 & exec 9>&-; "
+            "$PYTHON -Sc \"import fcntl, os; lock = open('lock$n'); open('ready$n', 'w').close(); "
+            "fcntl.flock(lock, fcntl.LOCK_EX); os.write(1, b'later')\" &",
+            id="waits for its sibling",
+        ),
+    ],
+)
+def test_a_background_process_prints_nothing_after_the_program(
+    tmp_path: Path, redirection: str, background_commands: str
+) -> None:
+    # Each process prints as soon as another process is killed, and `tac` prints only when all of them are gone.
+    until_ready = "until [ -e ready$n ]; do sleep 0.01; done"
+    script = f"{redirection}for n in $(seq 20); do {background_commands} {until_ready}; done; echo last"
     with run_script(tmp_path, script):
         assert wait_for_exit(tmp_path).code == 0
     assert read_whole_log(tmp_path) == b"last\n"
