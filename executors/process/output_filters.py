@@ -27,30 +27,35 @@ POLL_S = 0.005
 def wait_for_filters(output: job_output.JobOutput, guard_pid: int) -> None:
     """Kill the job's other processes, so that they cannot print a later result and the filters reach their end."""
     pids = [pid for pid in memory_samples.list_descendants(os.getpid()) if pid != guard_pid]
-    filter_pids = [pid for pid in pids if _reads_from_pipe(pid)]
+    filter_pids = [pid for pid in pids if _is_filter(pid)]
     if not filter_pids:
         return
     # All processes are stopped first, because a shell runs its next command as soon as its child is killed.
-    stopped_pids = _stop_processes(set(pids), set(filter_pids))
-    _signal_processes(stopped_pids, signal.SIGKILL)
+    stopped_pids = _stop_processes(pids, filter_pids)
+    # Children are killed first, because the kernel wakes a stopped process group that loses its parent.
+    _signal_processes(stopped_pids[::-1], signal.SIGKILL)
     deadline_s = time.monotonic() + MAX_WAIT_S
     while any(map(_has_open_files, filter_pids)) and time.monotonic() < deadline_s:
         output.copy_for(POLL_S)
 
 
-def _stop_processes(pids: set[int], filter_pids: set[int]) -> set[int]:
-    """Stop all processes except filters, including those that were forked after the listing. Return their PIDs."""
-    stopped_pids: set[int] = set()
-    pending_pids = pids - filter_pids
+def _stop_processes(pids: list[int], filter_pids: list[int]) -> list[int]:
+    """Stop all processes except filters, including those that were forked after the listing. Return their PIDs.
+
+    Parents come before their children, because a shell with job control continues when its child stops.
+    """
+    stopped_pids: list[int] = []
+    pending_pids = [pid for pid in pids if pid not in filter_pids]
     while pending_pids:
         _signal_processes(pending_pids, signal.SIGSTOP)
-        stopped_pids |= pending_pids
-        descendants = {child for pid in pending_pids for child in memory_samples.list_descendants(pid)}
-        pending_pids = {pid for pid in descendants - stopped_pids - filter_pids if not _reads_from_pipe(pid)}
+        stopped_pids += pending_pids
+        known_pids = {*stopped_pids, *filter_pids}
+        descendants = dict.fromkeys(child for pid in pending_pids for child in memory_samples.list_descendants(pid))
+        pending_pids = [pid for pid in descendants if pid not in known_pids and not _is_filter(pid)]
     return stopped_pids
 
 
-def _signal_processes(pids: set[int], signal_number: int) -> None:
+def _signal_processes(pids: list[int], signal_number: int) -> None:
     for pid in pids:
         try:
             os.kill(pid, signal_number)
@@ -69,12 +74,27 @@ def _has_open_files(pid: int) -> bool:
     return bool(_list_descriptor_paths(pid))
 
 
-def _reads_from_pipe(pid: int) -> bool:
-    """All descriptors count, because a filter that has just been forked does not have its pipe as stdin yet."""
+def _is_filter(pid: int) -> bool:
+    """Return whether a process reads from a pipe, other than the output of its own commands, as in `$(...)`.
+
+    All descriptors count, because a filter that has just been forked does not have its pipe as stdin yet.
+    """
+    input_pipes = _find_pipes(pid, stat.S_IRUSR)
+    if not input_pipes:
+        return False
+    for descendant in memory_samples.list_descendants(pid):
+        input_pipes -= _find_pipes(descendant, stat.S_IWUSR)
+    return bool(input_pipes)
+
+
+def _find_pipes(pid: int, access_mode: int) -> set[str]:
+    """Return the identifiers of the pipes that a process has open for reading (`S_IRUSR`) or writing (`S_IWUSR`)."""
+    pipes = set()
     for path in _list_descriptor_paths(pid):
         try:
-            if os.readlink(path).startswith("pipe:") and os.lstat(path).st_mode & stat.S_IRUSR:
-                return True
+            target = os.readlink(path)
+            if target.startswith("pipe:") and os.lstat(path).st_mode & access_mode:
+                pipes.add(target)
         except OSError:
-            continue
-    return False
+            continue  # The descriptor has been closed.
+    return pipes

@@ -82,6 +82,18 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
             "fcntl.flock(lock, fcntl.LOCK_EX); os.write(1, b'later')\" &",
             id="waits for its sibling",
         ),
+        pytest.param('(echo "later $(touch ready$n; exec sleep 600)") &', id="reads its child's output"),
+        pytest.param(
+            "(while read line; do touch ready$n; done < <(echo; exec sleep 600); echo later) &",
+            id="has its child's output as stdin",
+        ),
+        pytest.param(
+            'bash -c "set -m; (touch ready$n; exec sleep 600); echo later" &', id="notices that its child stops"
+        ),
+        pytest.param(
+            'setsid bash -c "timeout 600 bash -c \'trap \\"echo later\\" HUP; sleep 600 & : > ready$n; wait\'; :" &',
+            id="wakes when its group is orphaned",
+        ),
     ],
 )
 def test_a_background_process_prints_nothing_after_the_program(
