@@ -82,7 +82,12 @@ def _is_filter(pid: int) -> bool:
     input_pipes = _find_pipes(pid, stat.S_IRUSR)
     if not input_pipes:
         return False
-    for descendant in memory_samples.list_descendants(pid):
+    descendants = memory_samples.list_descendants(pid)
+    output_pipes = _find_pipes(pid, stat.S_IWUSR)
+    for descendant in descendants:
+        # A command may read the input on the process's behalf, as in `sort < <(grep word)`.
+        input_pipes |= _find_pipes(descendant, stat.S_IRUSR) - output_pipes
+    for descendant in descendants:
         input_pipes -= _find_pipes(descendant, stat.S_IWUSR)
     return bool(input_pipes)
 

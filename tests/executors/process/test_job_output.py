@@ -63,9 +63,10 @@ def test_each_line_reaches_its_log_once(tmp_path: Path, second_line: str) -> Non
     assert (read_whole_log(tmp_path), read_whole_log(tmp_path, "stderr")) == (b"1\n2\n3\n", b"a\nb\nc")
 
 
-def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: Path) -> None:
+@pytest.mark.parametrize("filter_commands", ["touch go; exec tac", "exec tac < <(touch go; exec cat)"])
+def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: Path, filter_commands: str) -> None:
     # `tac` prints nothing before the end of its input, and has started once the program finds the file.
-    script = f"exec > >(touch go; exec tac); {UNTIL_GO}; echo 1; echo 2"
+    script = f"exec > >({filter_commands}); {UNTIL_GO}; echo 1; echo 2"
     with run_script(tmp_path, script):
         assert wait_for_exit(tmp_path).code == 0
     assert read_whole_log(tmp_path) == b"2\n1\n"
