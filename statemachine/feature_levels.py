@@ -367,3 +367,5 @@ CLOCK_GAPS = 7
 INITIAL_LEVELS = 7
 #: The number of finished self-play and match items of the pipeline can be limited, and is in new clusters.
 PIPELINE_ITEM_LIMIT = 7
+#: Whether another node's link excuses a member of a gang is decided when the member fails, not when the gang ends.
+GANG_EXCUSES = 7

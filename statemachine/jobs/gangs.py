@@ -10,13 +10,14 @@ wait for the members on unreliable nodes (see `replacements`).
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import spending, usage
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import KILLED_SHIMS, SHARED_MEMORY_FAILURES
+from statemachine.feature_levels import GANG_EXCUSES, KILLED_SHIMS, SHARED_MEMORY_FAILURES
 from statemachine.jobs import input_waits, quarantine, retries, start_failures
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailure, Membership
@@ -169,12 +170,18 @@ def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
     failure = _require_gang_membership(culprit).failure
     assert failure is not None  # Rank 0 ended without a result, which records a failure unless one exists.
     is_node_suspected = failure.error_class not in ("lost", "stopped", "released", "preempted")
-    if failure.error_class == "infrastructure" and input_waits.may_be_delayed_by_another_node(txn, culprit):
+    if failure.error_class == "infrastructure" and _is_failure_excused(txn, culprit, failure):
         is_node_suspected = False
     if is_node_suspected and not quarantine.is_program_probably_at_fault(txn, culprit, failure.error_class):
         quarantine.record_job_failure_against_node(txn, culprit.peer)
     reason = _describe_member_failure(culprit, failure.reason)
     return retries.apply_retry_policy(txn, culprit, failure.error_class, reason, was_stop_requested=False)
+
+
+def _is_failure_excused(txn: Txn, job: Job, failure: MemberFailure) -> bool:
+    if failure.is_excused is UNSET:  # The failure was recorded without `GANG_EXCUSES`.
+        return input_waits.may_be_delayed_by_another_node(txn, job)
+    return failure.is_excused
 
 
 def _record_as_gang_failure_cause(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:
@@ -184,6 +191,9 @@ def _record_as_gang_failure_cause(txn: Txn, job: Job, error_class: str, reason: 
     if precedence <= max(map(failure_precedence, list_gang_members(txn.jobs.rows, job))):
         return False
     failure = MemberFailure(precedence, error_class, reason)
+    if error_class == "infrastructure" and txn.cluster.supports(GANG_EXCUSES):
+        # The holders of a file can change before the other members have stopped.
+        failure = replace(failure, is_excused=input_waits.may_be_delayed_by_another_node(txn, job))
     txn.jobs.change(job.job, gang=replace(_require_gang_membership(job), failure=failure))
     return True
 

@@ -10,6 +10,7 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CODE_VERSIONS,
+    GANG_EXCUSES,
     GANGS,
     INPUT_WAITS,
     JOB_REPLACEMENT,
@@ -68,6 +69,8 @@ class MemberFailure(Struct, frozen=True, gc=False):
     precedence: int
     error_class: str
     reason: str
+    #: Whether another node's link may have caused the failure. Set only for the class `infrastructure`.
+    is_excused: Annotated[bool | UnsetType, SinceLevel(GANG_EXCUSES)] = UNSET
 
 
 class Membership(Struct, frozen=True, gc=False):

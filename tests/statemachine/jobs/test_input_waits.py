@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from statemachine.commands import required_feature_level
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.jobs import FailJob, ReleaseJob, ReportInputTransfer, ReportJob, SaveCheckpoint, StopJob
-from statemachine.feature_levels import INPUT_WAITS, OLDER_CHECKPOINT_WAITS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import GANG_EXCUSES, INPUT_WAITS, OLDER_CHECKPOINT_WAITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import input_waits
 from statemachine.schema.jobs import Desired
 from statemachine.settings import Timing
@@ -126,6 +126,31 @@ def test_a_node_is_blamed_only_if_it_could_have_got_the_file(
             cluster.apply_steps(FailJob(job.job, job.fence, error_class, "no file"))
     assert get_penalties(cluster) == (is_blamed, int(is_blamed and ending != "deadline"))
     assert cluster.state.work["w"].attempts == 0
+
+
+@pytest.mark.parametrize(
+    ("level", "did_voter_hold_file", "failure_count"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, False, 0),
+        (SUPPORTED_FEATURE_LEVEL, True, 1),
+        (GANG_EXCUSES - 1, False, 1),
+        (GANG_EXCUSES - 1, True, 0),
+    ],
+)
+def test_a_member_is_judged_by_the_holders_at_the_time_of_its_failure(
+    level: int, did_voter_hold_file: bool, failure_count: int
+) -> None:
+    cluster = create_cluster(level)
+    cluster.apply_steps(add_gang_work("w", inputs=INPUTS), assign_gang("w", "holder", "reader"))
+    first, second = latest_members(cluster, "w")
+    if did_voter_hold_file:
+        cluster.apply_steps(AddHolder(FILE, "voter"))
+    cluster.apply_steps(FailJob(second.job, second.fence, "infrastructure", "no file"))
+    cluster.apply_steps(DropHolder(FILE, "voter") if did_voter_hold_file else AddHolder(FILE, "voter"))
+    cluster = cluster.copy_via_snapshot()
+    cluster.apply_steps(ReleaseJob(first.job, first.fence, "stopped"))
+    assert cluster.state.work["w"].status == "pending"
+    assert cluster.state.peers["reader"].failures == failure_count
 
 
 @pytest.mark.parametrize(
