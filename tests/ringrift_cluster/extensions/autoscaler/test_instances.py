@@ -33,7 +33,8 @@ from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TERMINATION_CONSENT
-from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented, Retention
 from statemachine.types import VoterInfo
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
@@ -216,6 +217,17 @@ def test_a_dead_machine_keeps_its_last_copies_without_consent_whenever_it_died(s
     rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=cluster.state.now_ms)})
     cluster.apply_steps(change_setting("rentals", rentals))
     assert step(cluster.advance_time(240_000)) is None
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_kept"), [("games", False), ("checkpoint", False), ("model", True), (TRAINING_STATE, True)]
+)
+def test_a_machine_that_stays_dead_is_kept_only_for_a_model_or_a_training_state(kind, is_kept):
+    cluster = holding(kind)
+    cluster.apply_steps(change_setting("retention", Retention(dead_peer_ms=600_000)))
+    assert step(cluster.advance_time(540_000, beating=["other"])) is None
+    cluster.advance_time(120_000, beating=["other"])
+    assert step(cluster) == (None if is_kept else TerminateMachineStep(HERE))
 
 
 def test_consent_to_lose_files_applies_only_while_the_node_is_dead():

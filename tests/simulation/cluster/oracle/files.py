@@ -13,6 +13,7 @@ from statemachine.commands.checkpoints import SaveCheckpoint2
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob, ReinstateJob, SaveCheckpoint
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.work.availability import is_artifact_unavailable
@@ -63,6 +64,8 @@ class FileOracle:
         self._checkpoints: dict[str, str] = {}
         #: The machines whose files the administrator has given up.
         self._abandoned_machines: set[str] = set()
+        #: When the cluster last heard from each node, including the nodes that it has removed.
+        self._heard_at_ms: dict[str, int] = {}
         # The training oracle must not learn of a deletion before this oracle has judged it.
         world.cluster.observers.insert(0, self._observe_command)
 
@@ -70,6 +73,7 @@ class FileOracle:
         state = self._world.state
         self._windows = {key: config.training.window_games for key, config in state.configs().items()}
         self._files_by_storage_node = self._collect_files_by_storage_node()
+        self._heard_at_ms.update((name, peer.heard_at_ms) for name, peer in state.peers.items())
         for name, digest in list(self._checkpoints.items()):
             if name not in state.work or state.work[name].status not in OPEN_WORK:
                 del self._checkpoints[name]
@@ -79,6 +83,7 @@ class FileOracle:
     def observe_restore(self) -> None:
         """Forget what the restored cluster cannot know."""
         self._checkpoints.clear()
+        self._heard_at_ms.clear()
         self._unread_imports &= self._world.state.artifacts.keys()
         branches = self._world.state.branches
         self._promotions = {
@@ -110,12 +115,22 @@ class FileOracle:
             return
         others = [other for other in self._world.machines.values() if other is not machine]
         may_lose_games = self._is_daily_budget_exhausted()
+        has_node_expired = self._has_node_expired(machine.name)
         for digest in machine.disk.files:
-            if may_lose_games and digest in state.artifacts and state.artifacts[digest].kind == "games":
+            file = state.artifacts.get(digest)
+            if may_lose_games and file and file.kind == "games":
+                continue
+            if has_node_expired and file and file.kind not in ("model", TRAINING_STATE):
                 continue
             is_listed_elsewhere = digest in state.artifacts and {*state.artifacts[digest].holders} - {machine.name}
             if not is_listed_elsewhere and not any(digest in other.disk for other in others):
                 self._report_if_needed(digest, f"the autoscaler terminated {machine.name} with the last copy")
+
+    def _has_node_expired(self, name: str) -> bool:
+        """Return whether the cluster has removed a node that was silent for `dead_peer_ms`."""
+        state = self._world.state
+        silent_ms = state.now_ms - self._heard_at_ms.get(name, state.now_ms)
+        return name not in state.peers and silent_ms >= state.retention.dead_peer_ms
 
     def _is_daily_budget_exhausted(self) -> bool:
         """Return whether the daily budget may not cover another hour. No machine is then kept for its games."""
