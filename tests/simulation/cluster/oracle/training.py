@@ -338,10 +338,21 @@ class TrainingOracle:
             Line(line[-1].model, {step.model for step in line}, [step.state for step in reversed(line)])
             for line in get_training_lines(self._world.state, key)
         ]
+        self._release_states_before_imported_champion(key)
         row = self._world.state.training_lines.get(key)
         for champion, first_model in row.lines_by_champion.items() if row is not None else ():
             for line in self._lines[key].lines:
                 line.other_champions.update([champion] * (line.first_model == first_model))
+
+    def _release_states_before_imported_champion(self, key: str) -> None:
+        """A recovered import joins the restored line, but the states before it belong to other weights."""
+        state = self._world.state
+        champion = state.index.champions.get(key, "")
+        models = [step.model for step in reversed(next(iter(get_training_lines(state, key)), ()))]
+        if champion in self._imported_models and champion in models:
+            states, position = self._lines[key].current.states, models.index(champion)
+            self._unplaced_states.update(filter(None, states[:position]))
+            del states[:position]
 
     # --- Training jobs ------------------------------------------------------------------------------
 
