@@ -11,6 +11,7 @@ from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.branches import TakeOverBranch
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.origins import is_stage_item
 from statemachine.query_results import Alarm
@@ -58,6 +59,7 @@ class ProgressOracle:
         #: The selected code version of each config that has reached its generation limit.
         self._versions_at_limit: dict[str, str] = {}
         world.cluster.observers.append(self._check_registration)
+        world.cluster.observers.append(self._forget_registrations_of_cut_off_nodes)
         world.cluster.observers.append(self._observe_cancellation)
         world.cluster.observers.append(self._observe_failed_load)
         world.cluster.observers.append(self._observe_branch_promotion)
@@ -113,6 +115,14 @@ class ProgressOracle:
             key = command.digest, node, self._world.machines[node].incarnation
             if now_ms - self._registered_at_ms.setdefault(key, now_ms) > MAX_REGISTRATION_MS:
                 self._world.findings.report(Rule.PROGRESS, f"{command.digest[:12]} is still an orphan on {node}")
+
+    def _forget_registrations_of_cut_off_nodes(self, command: Command) -> None:
+        """A node that is frozen or disconnected cannot notice a registration before retention deletes the file."""
+        if not isinstance(command, RecordHeartbeats):
+            return
+        cut_off_nodes = {name for name, machine in self._world.machines.items() if machine.is_cut_off}
+        registrations = self._registered_at_ms.items()
+        self._registered_at_ms = {key: at_ms for key, at_ms in registrations if key[1] not in cut_off_nodes}
 
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
