@@ -43,6 +43,8 @@ class FinishedWorkOracle:
         state = self._world.state
         limit = state.retention.pipeline_items
         items = (item for item in self._items if item.origin and not is_from_user(item))
+        # The cluster deletes the surplus when its clock next advances.
+        items = (item for item in items if item.finished_at_ms < state.now_ms)
         selfplay_items = [item for item in items if item.spec.work_type == "selfplay" and item.status != "failed"]
         old_count = sum(state.now_ms - item.finished_at_ms > HOUR_MS + DELAY_MS for item in selfplay_items)
         # Each rented machine can keep the items of its last useful job and of its failed jobs.
