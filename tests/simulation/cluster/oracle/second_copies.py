@@ -76,8 +76,9 @@ class SecondCopyOracle:
             problem = f"{purpose}, {digest[:12]}, is only on {keeper.name}"
             if not has_alert:
                 yield f"{problem} without an alert", MAX_UNREPORTED_MS
-            # The plan does not know the links, so it may choose any slow node.
-            if any(machine.link_bytes_per_s for machine in members) or not keeper.is_reachable:
+            # Nodes do not know the links, so the copy may go to any slow member, or come from any slow holder.
+            holders = [machine for machine in self._world.machines.values() if digest in machine.disk.files]
+            if any(machine.link_bytes_per_s for machine in (*members, *holders)) or not keeper.is_reachable:
                 continue
             for machine in members:
                 if machine is not keeper and _has_ample_room(machine):
