@@ -56,6 +56,30 @@ class LeftoverProcess:
             self.stdin_pipe = pipe
 
 
+class Descriptor:
+    """An open file of a process. Raises `OSError` if the file has been closed."""
+
+    def __init__(self, pid: int, number: str) -> None:
+        self.number = number
+        self.link = f"/proc/{pid}/fd/{number}"
+        self.target = os.readlink(self.link)
+        self.is_written = bool(os.lstat(self.link).st_mode & stat.S_IWUSR)
+
+
+def list_descriptors(pid: int) -> list[Descriptor]:
+    try:
+        numbers = os.listdir(f"/proc/{pid}/fd")
+    except OSError:
+        return []  # The process has exited, or belongs to another user.
+    descriptors = []
+    for number in numbers:
+        try:
+            descriptors.append(Descriptor(pid, number))
+        except OSError:
+            continue  # The descriptor has been closed.
+    return descriptors
+
+
 def list_leftover_processes(group: int, guard_pid: int) -> list[LeftoverProcess]:
     if job_processes.read_proc_stat(os.getpid()) is None:
         return _list_with_lsof(group)
@@ -97,17 +121,15 @@ def _read_process(pid: int) -> LeftoverProcess:
     process.is_starting = process.is_running and own_cpu_s < START_UP_CPU_S
     executable_name = os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]
     process.is_subshell = executable_name in SHELLS and bool(int(fields[6]) & PF_FORKNOEXEC)
-    for descriptor in os.listdir(f"/proc/{pid}/fd"):
-        link = f"/proc/{pid}/fd/{descriptor}"
+    for descriptor in list_descriptors(pid):
         try:
-            is_written = bool(os.lstat(link).st_mode & stat.S_IWUSR)
-            status = os.stat(link)
-            if stat.S_ISFIFO(status.st_mode):
-                process.add_pipe(descriptor, os.readlink(link), is_written)
-            elif is_written and stat.S_ISREG(status.st_mode) and status.st_nlink:
-                process.written_paths.add(os.readlink(link))
+            status = os.stat(descriptor.link)
         except OSError:
             continue  # The descriptor has been closed.
+        if stat.S_ISFIFO(status.st_mode):
+            process.add_pipe(descriptor.number, descriptor.target, descriptor.is_written)
+        elif descriptor.is_written and stat.S_ISREG(status.st_mode) and status.st_nlink:
+            process.written_paths.add(descriptor.target)
     if process.stdin_pipe:
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             process.arguments = os.fsdecode(file.read()).split("\0")

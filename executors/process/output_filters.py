@@ -3,21 +3,18 @@
 The shim imports this module, so its rules apply here too. Without /proc, no filter is found.
 """
 
-# pathlib would double the shim's start-up time.
-# ruff: noqa: PTH115, PTH208
-
 from __future__ import annotations
 
 import os
 import signal
-import stat
 import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from executors.process import job_output, memory_samples
+    from executors.process import job_output, leftover_processes, memory_samples
 else:
     import job_output
+    import leftover_processes
     import memory_samples
 
 MAX_WAIT_S = 1.0
@@ -35,7 +32,7 @@ def wait_for_filters(output: job_output.JobOutput, guard_pid: int) -> None:
     # Children are killed first, because the kernel wakes a stopped process group that loses its parent.
     _signal_processes(stopped_pids[::-1], signal.SIGKILL)
     deadline_s = time.monotonic() + MAX_WAIT_S
-    while any(map(_has_open_files, filter_pids)) and time.monotonic() < deadline_s:
+    while any(map(leftover_processes.list_descriptors, filter_pids)) and time.monotonic() < deadline_s:
         output.copy_for(POLL_S)
 
 
@@ -63,43 +60,28 @@ def _signal_processes(pids: list[int], signal_number: int) -> None:
             continue  # The process has exited, or belongs to another user.
 
 
-def _list_descriptor_paths(pid: int) -> list[str]:
-    try:
-        return [f"/proc/{pid}/fd/{name}" for name in os.listdir(f"/proc/{pid}/fd")]
-    except OSError:
-        return []
-
-
-def _has_open_files(pid: int) -> bool:
-    return bool(_list_descriptor_paths(pid))
-
-
 def _is_filter(pid: int) -> bool:
     """Return whether a process reads from a pipe, other than the output of its own commands, as in `$(...)`.
 
     All descriptors count, because a filter that has just been forked does not have its pipe as stdin yet.
     """
-    input_pipes = _find_pipes(pid, stat.S_IRUSR)
+    input_pipes = _find_pipes(pid, is_written=False)
     if not input_pipes:
         return False
     descendants = memory_samples.list_descendants(pid)
-    output_pipes = _find_pipes(pid, stat.S_IWUSR)
+    output_pipes = _find_pipes(pid, is_written=True)
     for descendant in descendants:
         # A command may read the input on the process's behalf, as in `sort < <(grep word)`.
-        input_pipes |= _find_pipes(descendant, stat.S_IRUSR) - output_pipes
+        input_pipes |= _find_pipes(descendant, is_written=False) - output_pipes
     for descendant in descendants:
-        input_pipes -= _find_pipes(descendant, stat.S_IWUSR)
+        input_pipes -= _find_pipes(descendant, is_written=True)
     return bool(input_pipes)
 
 
-def _find_pipes(pid: int, access_mode: int) -> set[str]:
-    """Return the identifiers of the pipes that a process has open for reading (`S_IRUSR`) or writing (`S_IWUSR`)."""
-    pipes = set()
-    for path in _list_descriptor_paths(pid):
-        try:
-            target = os.readlink(path)
-            if target.startswith("pipe:") and os.lstat(path).st_mode & access_mode:
-                pipes.add(target)
-        except OSError:
-            continue  # The descriptor has been closed.
-    return pipes
+def _find_pipes(pid: int, is_written: bool) -> set[str]:
+    """Return the identifiers of the unnamed pipes that a process has open for writing or for reading."""
+    return {
+        descriptor.target
+        for descriptor in leftover_processes.list_descriptors(pid)
+        if descriptor.target.startswith("pipe:") and descriptor.is_written == is_written
+    }
