@@ -23,7 +23,7 @@ from tests.simulation.cluster.world import World
 MAX_LEADS = 2
 #: The documented number of failures after training at which self-play stops.
 MAX_FAILED_EXPORTS = 2
-#: The documented numbers of failures after which self-play exceeds even a fixed `ahead_games` by one generation.
+#: The documented numbers of failures after which self-play plays one fresh generation, whatever `ahead_games` is.
 FRESH_GAMES_AFTER_FAILURES = (3, 12, 48, 192)
 
 
@@ -46,6 +46,8 @@ class UnreadGamesOracle:
         self._leads: dict[str, int] = {}
         self._imports: dict[str, AddGames | QueueGames] = {}
         self._failed_generations: Counter[str] = Counter()
+        #: The number of unread games with which each config's fresh generation is complete.
+        self._fresh_generation_ends: dict[str, int] = {}
         #: The sequence number of each config's latest branch promotion.
         self._promotion_seqs: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
@@ -54,6 +56,7 @@ class UnreadGamesOracle:
         self._files.clear()
         self._games_awaiting_export.clear()
         self._failed_exports.clear()
+        self._fresh_generation_ends.clear()
         self._promotion_seqs.clear()
 
     def iter_files_of_next_window(self, key: str) -> Iterator[UnreadFile]:
@@ -71,7 +74,7 @@ class UnreadGamesOracle:
             case FailJob(job=name) if state.jobs[name].work_type in BREAKABLE_STAGES:
                 item = state.work[state.jobs[name].work]
                 if item.status == "failed" and not is_from_user(item):
-                    self._failed_generations[item.spec.config] += 1
+                    self._observe_failed_generation(item.spec.config)
                     self._failed_exports[item.spec.config] += item.spec.work_type == PACK
             case AddWork(work=name, work_type="selfplay", config=key) if not is_from_user(state.work[name]):
                 self._check_new_item(name, key)
@@ -87,6 +90,12 @@ class UnreadGamesOracle:
                 self._promotion_seqs[state.branches[key].spec.parent] = state.cluster.seq
             case DeleteResource(resource=resource):
                 self._files.pop(resource.removeprefix("config/"), None)
+
+    def _observe_failed_generation(self, key: str) -> None:
+        self._failed_generations[key] += 1
+        config = self._world.state.config(key)
+        if config is not None and self._failed_generations[key] in FRESH_GAMES_AFTER_FAILURES:
+            self._fresh_generation_ends[key] = self._count_unread_games(key) + config.training.games_between
 
     def _forget_oldest_games(self, key: str, games: int) -> None:
         """The `games_seen` of an unfinished training item includes a removed import, and so covers newer games."""
@@ -108,6 +117,7 @@ class UnreadGamesOracle:
                 training = chains.find_originating_training_item(state, item)
                 self._files[key] = [file for file in self._files[key] if file.seq > training.seq]
                 self._games_awaiting_export.pop(key, None)
+                self._fresh_generation_ends.pop(key, None)
                 del self._failed_exports[key], self._failed_generations[key]
             elif job.work_type == "training" and self._failed_exports[key] < MAX_FAILED_EXPORTS:
                 games = sum(file.games for file in self._files[key] if file.seq < item.seq)
@@ -123,13 +133,19 @@ class UnreadGamesOracle:
         if key not in self._leads or self._failed_exports[key] < MAX_FAILED_EXPORTS:
             self._leads[key] = config.selfplay.ahead_games
         limit = MAX_LEADS * self._leads[key] + self._games_awaiting_export.get(key, 0)
-        if not config.training.is_automatic("ahead_games"):
+        if config.training.is_automatic("ahead_games"):
+            # The automatic value may have fallen below the games that were waiting when the fresh generation began.
+            limit = max(limit, self._fresh_generation_ends.get(key, 0))
+        else:
             fresh_generations = sum(self._failed_generations[key] >= count for count in FRESH_GAMES_AFTER_FAILURES)
             limit += fresh_generations * config.training.games_between
-        games = sum(file.games for file in self._iter_unread_files(key) if not self._must_be_replaced(file))
+        games = self._count_unread_games(key)
         if games > limit:
             description = f"{name} was queued, although no model has learned from {games} games (limit: {limit})"
             self._world.findings.report(Rule.PACING, description)
+
+    def _count_unread_games(self, key: str) -> int:
+        return sum(file.games for file in self._iter_unread_files(key) if not self._must_be_replaced(file))
 
     def _must_be_replaced(self, file: UnreadFile) -> bool:
         """Return whether a fault has made games unreadable. Games that retention has deleted still count."""
