@@ -57,7 +57,7 @@ class LeftoverProcess:
 
 
 class Descriptor:
-    """An open file of a process. Raises `OSError` if the file has been closed."""
+    """An open file of a process. The constructor raises `OSError` if the file has been closed."""
 
     def __init__(self, pid: int, number: str) -> None:
         self.number = number
@@ -105,6 +105,10 @@ def is_waiting_for_input(pid: int) -> bool:
     return True
 
 
+def read_executable_name(pid: int) -> str:
+    return os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]
+
+
 def _read_process(pid: int) -> LeftoverProcess:
     with open(f"/proc/{pid}/stat", "rb") as file:
         head, _, tail = file.read().rpartition(b")")
@@ -119,8 +123,7 @@ def _read_process(pid: int) -> LeftoverProcess:
     process.cpu_s = own_cpu_s + (int(fields[13]) + int(fields[14])) / ticks_per_second
     process.is_running = fields[0] in (b"R", b"D")
     process.is_starting = process.is_running and own_cpu_s < START_UP_CPU_S
-    executable_name = os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]
-    process.is_subshell = executable_name in SHELLS and bool(int(fields[6]) & PF_FORKNOEXEC)
+    process.is_subshell = read_executable_name(pid) in SHELLS and bool(int(fields[6]) & PF_FORKNOEXEC)
     for descriptor in list_descriptors(pid):
         try:
             status = os.stat(descriptor.link)

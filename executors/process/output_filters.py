@@ -70,12 +70,23 @@ def _is_filter(pid: int) -> bool:
         return False
     descendants = memory_samples.list_descendants(pid)
     output_pipes = _find_pipes(pid, is_written=True)
-    for descendant in descendants:
-        # A command may read the input on the process's behalf, as in `sort < <(grep word)`.
-        input_pipes |= _find_pipes(descendant, is_written=False) - output_pipes
+    if _is_program_with_piped_stdin(pid):
+        # A command may read the input on the program's behalf, as in `sort < <(grep word)`.
+        for descendant in descendants:
+            input_pipes |= _find_pipes(descendant, is_written=False) - output_pipes
     for descendant in descendants:
         input_pipes -= _find_pipes(descendant, is_written=True)
     return bool(input_pipes)
+
+
+def _is_program_with_piped_stdin(pid: int) -> bool:
+    """A shell does not count, because it runs further commands after its input has ended."""
+    try:
+        executable_name = leftover_processes.read_executable_name(pid)
+        stdin = leftover_processes.Descriptor(pid, "0")
+    except OSError:
+        return False  # The process has exited, or has no stdin.
+    return stdin.target.startswith("pipe:") and executable_name not in leftover_processes.SHELLS
 
 
 def _find_pipes(pid: int, is_written: bool) -> set[str]:

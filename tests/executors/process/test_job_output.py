@@ -66,7 +66,8 @@ def test_each_line_reaches_its_log_once(tmp_path: Path, second_line: str) -> Non
 @pytest.mark.parametrize("filter_commands", ["touch go; exec tac", "exec tac < <(touch go; exec cat)"])
 def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: Path, filter_commands: str) -> None:
     # `tac` prints nothing before the end of its input, and has started once the program finds the file.
-    script = f"exec > >({filter_commands}); {UNTIL_GO}; echo 1; echo 2"
+    # `sleep` keeps the input open, so that the filter is still running when the shim looks for filters.
+    script = f"exec > >({filter_commands}); sleep 600 & {UNTIL_GO}; echo 1; echo 2"
     with run_script(tmp_path, script):
         assert wait_for_exit(tmp_path).code == 0
     assert read_whole_log(tmp_path) == b"2\n1\n"
@@ -87,6 +88,19 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
         pytest.param(
             "(while read line; do touch ready$n; done < <(echo; exec sleep 600); echo later) &",
             id="has its child's output as stdin",
+        ),
+        pytest.param(
+            '(echo "later $(true | { cat; touch ready$n; exec sleep 600; })") &',
+            id="reads a child whose own input has ended",
+        ),
+        pytest.param(
+            "(while read line; do :; done < <(true | { cat; touch ready$n; exec sleep 600; }); echo later) &",
+            id="has such a child's output as stdin",
+        ),
+        pytest.param(
+            "$PYTHON -Sc \"import subprocess; subprocess.run('cat; touch ready$n; exec sleep 600', shell=True, "
+            "input=b'', stdout=subprocess.PIPE); print('later')\" &",
+            id="has written its child's input",
         ),
         pytest.param(
             'bash -c "set -m; (touch ready$n; exec sleep 600); echo later" &', id="notices that its child stops"
