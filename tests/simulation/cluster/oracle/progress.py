@@ -121,8 +121,10 @@ class ProgressOracle:
         if not isinstance(command, RecordHeartbeats):
             return
         cut_off_nodes = {name for name, machine in self._world.machines.items() if machine.is_cut_off}
-        registrations = self._registered_at_ms.items()
-        self._registered_at_ms = {key: at_ms for key, at_ms in registrations if key[1] not in cut_off_nodes}
+        for key, registered_at_ms in list(self._registered_at_ms.items()):
+            is_recent = self._world.now_ms - registered_at_ms <= MAX_REGISTRATION_MS
+            if is_recent and key[1] in cut_off_nodes:
+                del self._registered_at_ms[key]
 
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms

@@ -78,7 +78,8 @@ class SecondCopyOracle:
                 yield f"{problem} without an alert", MAX_UNREPORTED_MS
             # Nodes do not know the links, so the copy may go to any slow member, or come from any slow holder.
             holders = [machine for machine in self._world.machines.values() if digest in machine.disk.files]
-            if any(machine.link_bytes_per_s for machine in (*members, *holders)) or not keeper.is_reachable:
+            servers = [machine for machine in holders if machine.is_reachable and not machine.is_behind_nat]
+            if any(machine.link_bytes_per_s for machine in (*members, *servers)) or not keeper.is_reachable:
                 continue
             for machine in members:
                 if machine is not keeper and _has_ample_room(machine):

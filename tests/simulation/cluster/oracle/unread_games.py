@@ -89,13 +89,17 @@ class UnreadGamesOracle:
             case TakeOverBranch(branch=key):
                 self._promotion_seqs[state.branches[key].spec.parent] = state.cluster.seq
             case DeleteResource(resource=resource):
-                self._files.pop(resource.removeprefix("config/"), None)
+                self._forget_all_games(resource.removeprefix("config/"))
 
     def _observe_failed_generation(self, key: str) -> None:
         self._failed_generations[key] += 1
         config = self._world.state.config(key)
         if config is not None and self._failed_generations[key] in FRESH_GAMES_AFTER_FAILURES:
             self._fresh_generation_ends[key] = self._count_unread_games(key) + config.training.games_between
+
+    def _forget_all_games(self, key: str) -> None:
+        self._files.pop(key, None)
+        self._fresh_generation_ends.pop(key, None)
 
     def _forget_oldest_games(self, key: str, games: int) -> None:
         """The `games_seen` of an unfinished training item includes a removed import, and so covers newer games."""
@@ -107,7 +111,7 @@ class UnreadGamesOracle:
         job = state.jobs[name]
         item, key = state.work[job.work], job.config
         if is_from_user(item) and job.work_type == "training":
-            self._files.pop(key, None)  # A user's training can replace that of the pipeline.
+            self._forget_all_games(key)  # A user's training can replace that of the pipeline.
         if is_from_user(item) or key in state.branches:
             return
         for output in job.outputs:
