@@ -320,6 +320,8 @@ def return_empty(cluster: SimulatedRaftCluster, rng: Random) -> Script:
         _submit_burst(cluster, first, 30, 0.005)
         if not (yield lambda: cluster.checks.acknowledged_to > begun + 20) or not _is_leader(first):
             return
+        if not cluster.membership.may_wipe(wiped):
+            return  # Another disk was lost during the burst, and the cluster tolerates only one loss at a time.
         cluster.wipe(wiped, 0.05, 4.0)
         down = [v for v in cluster.voters if v is not wiped and v not in away and v.alive]
         for voter in down:

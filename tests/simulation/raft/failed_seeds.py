@@ -49,4 +49,5 @@ FAILED_SEEDS: dict[str, tuple[int, Options]] = {
     "a call for votes from a disturbed time arrived after two seconds of quiet": (61, Options()),
     "what a voter lacked after two snapshots in a row was counted as sent twice": (1009, Options()),
     "a voter that had restarted took the leader's answer to its last process for its own": (1595, Options()),
+    "a script erased a second disk before the first lost voter had been replaced": (85502234, Options()),
 }
