@@ -112,7 +112,8 @@ class UpgradeLoad:
         wait_until(lambda: not _count_open_items(self._client), "all items to end", 120.0)
         tables = msgspec.json.decode(msgspec.json.encode(self._client.dump().tables))
         jobs = tables["jobs"].values()
-        assert [job for job in jobs if job["actual"] != "succeeded"] == []
+        unsuccessful_jobs = [job for job in jobs if job["actual"] != "succeeded"]
+        assert not unsuccessful_jobs, unsuccessful_jobs
         assert Counter(job["work"] for job in jobs) == Counter([*self._acknowledged, "long"])
 
         marks = self._marks.read_text().splitlines()
