@@ -190,6 +190,8 @@ def test_manual_upgrade_and_downgrade_survive_killed_leaders(cluster: TestCluste
         start_from_tree(node, previous_tree)
     for node in cluster.nodes.values():
         wait_until_ready(node)
+    # A new cluster has level 1 at first. A job that starts at that level fails unless it writes a result.
+    wait_until(lambda: cluster.leader().get("/status")["feature_level"] > 1, "the previous release's feature level")
     connect = partial(Client, [node.url for node in cluster.nodes.values()], retry_s=120.0)
 
     def raise_level(level: int) -> bool:
