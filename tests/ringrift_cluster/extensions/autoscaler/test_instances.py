@@ -5,7 +5,7 @@ from __future__ import annotations
 import hypothesis
 import pytest
 from hypothesis import strategies
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ringrift_cluster.extensions.autoscaler.costs import (
     DAY_MS,
@@ -31,7 +31,7 @@ from ringrift_cluster.fleet.inventory import mark_for_termination
 from statemachine.artifacts.last_copies import COPY_MS, find_last_copy_digests
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
-from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
+from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, LeavePeer, RemovePeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TERMINATION_CONSENT
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented, Retention
@@ -228,6 +228,16 @@ def test_a_machine_that_stays_dead_is_kept_only_for_a_model_or_a_training_state(
     assert step(cluster.advance_time(540_000, beating=["other"])) is None
     cluster.advance_time(120_000, beating=["other"])
     assert step(cluster) == (None if is_kept else TerminateMachineStep(HERE))
+
+
+@pytest.mark.parametrize("kind", ["model", TRAINING_STATE])
+def test_the_machine_of_a_dead_ephemeral_node_is_kept_only_until_the_node_is_removed(kind):
+    cluster = holding(kind)
+    cluster.apply_steps(JoinEphemeralPeer(**asdict(join_node("r"))))
+    assert step(cluster.advance_time(240_000, beating=["other"])) is None
+    assert cluster.state.peers["r"].status == "dead"
+    cluster.advance_time(600_000, beating=["other"])
+    assert step(cluster) == TerminateMachineStep(HERE)
 
 
 def test_consent_to_lose_files_applies_only_while_the_node_is_dead():
