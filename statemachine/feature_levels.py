@@ -8,7 +8,7 @@ To find the commands that a rule adds, search `statemachine/commands/` for `requ
 """
 
 #: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 7
+SUPPORTED_FEATURE_LEVEL = 8
 #: A level higher than any real feature level.
 NEWEST = 1_000
 #: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
@@ -369,3 +369,5 @@ INITIAL_LEVELS = 7
 PIPELINE_ITEM_LIMIT = 7
 #: Whether another node's link excuses a member of a gang is decided when the member fails, not when the gang ends.
 GANG_EXCUSES = 7
+
+# Level 8
