@@ -21,7 +21,6 @@ from executors.gathering import gather_and_cancel_on_error
 from executors.storage.errors import BlobError
 from executors.storage.fetch import (
     BUSY_STATUSES,
-    SPREAD_HEADER,
     ArtifactDownloader,
     Holder,
     HolderBusyError,
@@ -209,7 +208,7 @@ async def _request_batch(transfers: ArtifactDownloader, holder: Holder, sizes: M
     name, address = holder
     digests = list(sizes)
     url = f"{address.rstrip('/')}/artifacts/batch"
-    headers = {SPREAD_HEADER: "1", BATCH_HEADER: hash_batch_request(digests), "accept-encoding": "identity"}
+    headers = {BATCH_HEADER: hash_batch_request(digests), "accept-encoding": "identity"}
     body = bytearray()
     async with transfers.http.stream("POST", url, json={"digests": digests}, headers=headers) as response:
         if response.status_code in BUSY_STATUSES:

@@ -2,7 +2,7 @@
 
 order      each node tries the holders in a different order, which spreads the load when many nodes need one file
 lost       unreliable holders are tried last, and are left as soon as they are silent
-busy       a holder at its upload limit returns a retry delay, which does not count as a failure
+busy       a holder that cannot send the file yet returns a retry delay, which is neither a failure nor progress
 resume     bytes received before a holder failed are kept, and the next holder sends the rest
 verify     bytes are hashed as they are written, and a file gets its final name only if its digest matches
 fallback   if no node delivers a file, it is read from the object store, directly or through a node with access
@@ -16,7 +16,7 @@ import hashlib
 import logging
 import random
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -50,8 +50,6 @@ log = logging.getLogger(__name__)
 #: The name and address of a node that stores a file.
 Holder = tuple[str, str]
 
-#: A request header that signals that the client can try other holders, so a holder that has sent its share may decline.
-SPREAD_HEADER = "ringrift-spread"
 #: A fetch fails after this many rounds in which no holder delivered the file.
 MAX_FETCH_ROUNDS = 3
 MAX_RETRY_DELAY_S = 2.0
@@ -63,7 +61,10 @@ CORRUPT_HOLDER_EXCLUSION_S = 600.0
 
 
 class HolderBusyError(BlobError):
-    """The holder has reached its upload limit, or is still fetching the file from an object store."""
+    """The holder is still fetching the file from an object store, or has reached its limit of batches.
+
+    Holders of release 0.7.0 and earlier also limit the uploads of single files.
+    """
 
     def __init__(self, response: httpx.Response) -> None:
         super().__init__("the node has reached its upload limit")
@@ -322,7 +323,6 @@ class ArtifactDownloader:
     async def _fetch_from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
         retry_delays_s: list[float] = []
         unreachable: list[str] = []
-        busy_holders: list[Holder] = []
         for name, address in sorted(holders, key=lambda holder: self.node_watch.is_unreliable(holder[0])):
             if self.is_copy_excluded(digest, name):
                 errors.append(f"{name} was skipped because it recently sent a corrupt copy")
@@ -337,16 +337,13 @@ class ArtifactDownloader:
                 continue
             try:
                 return await self._download_from_source(
-                    digest, name, partial(self._request_file_from_holder, digest, address, {SPREAD_HEADER: "1"})
+                    digest, name, partial(self._request_file_from_holder, digest, address)
                 )
             except HolderBusyError as error:
-                waiting_jobs = self.blobs.waiting_jobs
-                if error.fetched_bytes is None:
-                    waiting_jobs.record_busy_holder(digest, name)
-                else:
-                    waiting_jobs.record_position(TransferPosition(digest, PROXIED_SOURCE, name, error.fetched_bytes))
+                if error.fetched_bytes is not None:
+                    position = TransferPosition(digest, PROXIED_SOURCE, name, error.fetched_bytes)
+                    self.blobs.waiting_jobs.record_position(position)
                 retry_delays_s.append(error.retry_after_s)
-                busy_holders.append((name, address))
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
                 self.backoff.record_failure(name)
@@ -355,17 +352,6 @@ class ArtifactDownloader:
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
             except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
-        if len(busy_holders) == 1 and unreachable:
-            # The only reachable holder declined in favor of unreachable holders. Retry without the spread header.
-            ((name, address),) = busy_holders
-            try:
-                return await self._download_from_source(
-                    digest, name, partial(self._request_file_from_holder, digest, address, {})
-                )
-            except HolderBusyError:
-                pass
-            except (httpx.HTTPError, BlobError) as error:
-                errors.append(f"{name}: {str(error) or type(error).__name__}")
         raise FetchFailed(_format_fetch_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
     def _shuffle_holders_deterministically(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
@@ -375,12 +361,10 @@ class ArtifactDownloader:
         return sorted((h for h in holders if h[0] != self.peer), key=hash_holder)
 
     @asynccontextmanager
-    async def _request_file_from_holder(
-        self, digest: str, address: str, headers: Mapping[str, str], offset: int
-    ) -> AsyncIterator[OffsetStream]:
+    async def _request_file_from_holder(self, digest: str, address: str, offset: int) -> AsyncIterator[OffsetStream]:
         """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
-        async with self.http.stream("GET", url, headers={**build_resume_headers(offset), **headers}) as response:
+        async with self.http.stream("GET", url, headers=build_resume_headers(offset)) as response:
             if response.status_code in BUSY_STATUSES:
                 raise HolderBusyError(response)
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):

@@ -1,28 +1,22 @@
-"""Transfer limits: per-node backoff, bandwidth and concurrent uploads."""
+"""Transfer limits: per-node backoff, bandwidth and buffer memory."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 import time
-from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 from executors.backoff import Backoff
-from statemachine.settings import Artifacts
 
-#: Uploads of a file within this time window count towards the node's limit of `copies_per_holder`.
-WINDOW_S = 600.0
-#: The longest time that the cluster takes to learn that a node has fetched a file.
-SETTLE_S = 15.0
-#: The retry delay that is sent to a client whose download request was declined.
-RETRY_S = 1
-#: The number of files in the upload history above which old entries are dropped.
-HISTORY_FILES = 10_000
 #: A transfer reserves the bandwidth for at most this long at a time, so that concurrent transfers take turns.
 TURN_S = 0.25
 MIN_PIECE_BYTES = 4096
+MAX_PIECE_BYTES = 1024 * 1024
+#: The total size of the pieces that a node's concurrent uploads hold in memory.
+UPLOAD_BUFFER_BYTES = 16 * MAX_PIECE_BYTES
 #: Larger files can occupy a slow link for minutes, so they never get all of a node's transfer slots.
 LARGE_FILE_BYTES = 16 * 1024 * 1024
 
@@ -105,109 +99,32 @@ class RateLimiter:
             await self._sleep(self._next_free_s - now)
 
 
-class RunningUpload:
-    """One upload in progress."""
-
-    __slots__ = ("sent_bytes",)
-
-    def __init__(self) -> None:
-        self.sent_bytes = 0
-
-
 class UploadLimiter:
-    """Limits a node's concurrent uploads, and how many times the node sends the same file.
+    """Divides a node's memory and bandwidth among the files that it serves. Use an instance from a single event loop.
 
-    After a node has sent a file `copies_per_holder` times, clients must fetch it from the nodes that received it. With
-    a limit of 3, a file reaches 50 nodes in 4 rounds. Use an instance from a single event loop.
+    The number of uploads has no limit. A holder cannot know whether a client can reach another holder, and slow or
+    lost clients would occupy the slots of a limit while the link is idle.
     """
 
-    def __init__(self, clock_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self) -> None:
         #: Limits the combined bandwidth of all uploads.
         self.limiter = RateLimiter()
-        self._clock_s = clock_s
-        self._sending: Counter[str] = Counter()
-        #: The (end time, bytes sent) of finished uploads, by digest.
-        self._sent: dict[str, deque[tuple[float, int]]] = {}
-        self._prune_above_files = HISTORY_FILES
         #: The number of uploads in progress. A batch of small files counts as one.
         self.active_upload_count = 0
-        self.refused = 0
+        self.active_batch_count = 0
         self.sent_bytes = 0
 
-    def can_start_batch(self, rules: Artifacts) -> bool:
-        """Return whether the limit on concurrent uploads allows another batch."""
-        allowed = self.active_upload_count < rules.uploads_per_holder
-        self.refused += not allowed
-        return allowed
-
-    def can_start_upload(self, digest: str, size_bytes: int, others: int, rules: Artifacts, *, spread: bool) -> bool:
-        """Return whether an upload may start. `others` is the number of other live nodes that store the file.
-
-        If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
-        """
-        allowed = self.active_upload_count < rules.uploads_per_holder and not (
-            spread and self.has_sent_enough_copies_of_file(digest, size_bytes, others, rules)
-        )
-        self.refused += not allowed
-        return allowed
-
-    def has_sent_enough_copies_of_file(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
-        """Return whether this node has sent its share of a file's copies, and other nodes have or will soon have it."""
-        now = self._clock_s()
-        finished_uploads = self._sent.get(digest, deque())
-        while finished_uploads and now - finished_uploads[0][0] > WINDOW_S:
-            finished_uploads.popleft()
-        pending_holders = self._sending[digest] + sum(
-            now - finished_s <= SETTLE_S for finished_s, _ in finished_uploads
-        )
-        copies = self._sending[digest] + sum(size for _, size in finished_uploads) / max(size_bytes, 1)
-        return bool(others or pending_holders) and copies > rules.copies_per_holder - 1
+    def choose_piece_bytes(self) -> int:
+        """Return how much one upload sends at a time, so that no client waits long for its next piece."""
+        share_bytes = self.limiter.choose_piece_bytes(UPLOAD_BUFFER_BYTES) // max(self.active_upload_count, 1)
+        return min(max(share_bytes, MIN_PIECE_BYTES), MAX_PIECE_BYTES)
 
     @contextmanager
-    def track_upload(self, digest: str) -> Iterator[RunningUpload]:
-        """Track one upload for the duration of the block."""
-        with self.occupy_upload_slot(), self._track_file(digest) as upload:
-            yield upload
-
-    @contextmanager
-    def occupy_upload_slot(self) -> Iterator[None]:
-        """Count the block towards the limit on concurrent uploads."""
+    def track_upload(self, *, is_batch: bool = False) -> Iterator[None]:
         self.active_upload_count += 1
+        self.active_batch_count += is_batch
         try:
             yield
         finally:
             self.active_upload_count -= 1
-
-    @contextmanager
-    def track_batch(self, sizes: Mapping[str, int]) -> Iterator[None]:
-        """Track the files of a batch, given as sizes by digest. They count as sent only if the block completes."""
-        with ExitStack() as stack:
-            uploads = {digest: stack.enter_context(self._track_file(digest)) for digest in sizes}
-            yield
-            for digest, upload in uploads.items():
-                upload.sent_bytes = sizes[digest]
-
-    @contextmanager
-    def _track_file(self, digest: str) -> Iterator[RunningUpload]:
-        upload = RunningUpload()
-        self._sending[digest] += 1
-        try:
-            yield upload
-        finally:
-            self._sending[digest] -= 1
-            self.sent_bytes += upload.sent_bytes
-            if upload.sent_bytes:
-                self._sent.setdefault(digest, deque(maxlen=1_000)).append((self._clock_s(), upload.sent_bytes))
-            if not self._sending[digest]:
-                del self._sending[digest]
-            self._prune_upload_history()
-
-    def _prune_upload_history(self) -> None:
-        """Drop the history of files that have not been uploaded recently, once the history is large."""
-        if len(self._sent) > self._prune_above_files:
-            cutoff_s = self._clock_s() - WINDOW_S
-            self._sent = {
-                digest: uploads for digest, uploads in self._sent.items() if uploads and uploads[-1][0] > cutoff_s
-            }
-            # If most entries are recent, a fixed threshold would scan them all again after every upload.
-            self._prune_above_files = max(HISTORY_FILES, 2 * len(self._sent))
+            self.active_batch_count -= is_batch

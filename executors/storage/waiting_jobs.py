@@ -12,9 +12,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-#: The number of reports, about an hour's worth, for which a job may queue at a holder that serves other nodes.
-MAX_REPORTS_AT_BUSY_HOLDER = 720
-
 
 class TransferPosition(NamedTuple):
     digest: str
@@ -35,9 +32,6 @@ class _WaitingJob:
     advance: TransferPosition | None = None
     #: The value of the activity counter at the last call of `collect_advances`, or None before the first call.
     collected_activity: int | None = None
-    #: The download that a busy holder has postponed since the last call of `collect_advances`.
-    postponed: TransferPosition | None = None
-    reported_postponements: int = 0
 
     def is_waiting_for(self, position: TransferPosition, ssh_host: str) -> bool:
         return position.digest in self.digests and ssh_host in ("", self.peer)
@@ -81,12 +75,6 @@ class WaitingJobs:
                 job.furthest_bytes[key] = position.done_bytes
                 job.advance = position
 
-    def record_busy_holder(self, digest: str, holder: str) -> None:
-        """Record that a holder has postponed a download, which advances with the holder's other transfers."""
-        for job in self._jobs.values():
-            if digest in job.digests and job.reported_postponements < MAX_REPORTS_AT_BUSY_HOLDER:
-                job.postponed = TransferPosition(digest, holder)
-
     @asynccontextmanager
     async def occupy_slots(
         self, position: TransferPosition, *slots: asyncio.Semaphore, ssh_host: str = ""
@@ -115,12 +103,8 @@ class WaitingJobs:
                 position, job.advance = job.advance, None
                 if position is None and self._activity > job.collected_activity:
                     position = self._find_queued_transfer(job)
-                if position is None and job.postponed is not None:
-                    position = job.postponed
-                    job.reported_postponements += 1
                 if position is not None:
                     jobs_by_position[position].append(job_id)
-            job.postponed = None
             job.collected_activity = self._activity
         return jobs_by_position
 

@@ -149,9 +149,10 @@ class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
     #: If a target has not fetched a file within this time, a holder pushes the file to it, unless the target is about
     #: to fetch it.
     push_after_ms: Natural = 30_000
-    #: Maximum number of full copies of a file that one holder sends while other nodes have or are receiving the file.
+    #: Has no effect. Accepted for compatibility with stored settings and scripts.
     copies_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 3
-    #: Maximum number of files that a holder sends concurrently. A batch of small files counts as one.
+    #: Maximum number of batches of small files that a holder sends concurrently, each of which takes up to 2 MiB of
+    #: memory. Single files have no such limit; to limit the rate, set the node's `transfer_bytes_per_s`.
     uploads_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 16
     #: Interval at which every stored file is verified against its digest.
     scrub_ms: Span = 7 * 86_400_000

@@ -35,7 +35,6 @@ from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker
 from ringrift_cluster.node import interpreter_tuning
 from ringrift_cluster.protocol.status import AgentStatus
-from statemachine.commands.cluster import ChangeSetting
 from statemachine.queries import ResolvedInput
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
 from tests.support.extensions import EXTENSION_PARTS
@@ -56,8 +55,6 @@ def serve(root: Path, listener: socket.socket) -> None:
         files=NodeFileServices(BlobStore(root), JobLogReader(root)),
         process=NodeProcessControl(lambda order: None),
     )
-    # Raise the limit so that every round downloads from this server; earlier recipients do not serve the file here.
-    replica.commit_commands(ChangeSetting("artifacts", '{"copies_per_holder": 10000}'))
     interpreter_tuning.tune_interpreter()
     server = create_http_server(services, ConnectionTracker(ConnectionLimits()), None)
     asyncio.run(server.serve(sockets=[listener]))

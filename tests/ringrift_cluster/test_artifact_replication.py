@@ -13,73 +13,13 @@ from executors.storage.fetch import FetchFailed, FetchTimeouts
 from ringrift_cluster.client import AsyncClient, NotFound, Refused
 from ringrift_cluster.client.operations.files import PIECE_BYTES
 from statemachine.artifacts import replication
-from statemachine.commands.artifacts import AddHolder, RequestSync
+from statemachine.commands.artifacts import RequestSync
 from statemachine.commands.peers import DrainPeer
 from statemachine.settings import Artifacts
 from tests.support.storage_nodes import RULES, StorageSite, run_storage_maintenance, run_storage_test
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system
-
-
-# --- spreading ------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.long("test-slow")
-def test_fifty_nodes_get_one_file_and_nobody_sends_it_more_than_three_times(tmp_path: Path) -> None:
-    check_spreading(tmp_path, node_count=50, size_bytes=3_000_000)
-
-
-def test_a_file_spreads_over_three_hops_and_nobody_sends_it_more_than_three_times(tmp_path: Path) -> None:
-    check_spreading(tmp_path, node_count=15, size_bytes=1_000_000)
-
-
-def check_spreading(tmp_path: Path, node_count: int, size_bytes: int) -> None:
-    async def go(made: StorageSite) -> None:
-        source = made.node("source")
-        nodes = [made.node(f"n{i}") for i in range(node_count)]
-        digest = source.create_artifact(os.urandom(size_bytes), "model")
-        made.set_artifact_rules('{"copies": {"default": 0, "model": 0}}')
-        async with run_storage_maintenance(*nodes):
-            paths = await asyncio.gather(*(node.fetch(digest) for node in nodes))
-            await wait_until_async(lambda: len(made.artifact_row(digest).holders) == node_count + 1)
-        await made.wait_until_downloads_are_counted()
-        assert all(path.stat().st_size == size_bytes for path in paths)
-        copies = {node.name: node.services.files.gate.sent_bytes / size_bytes for node in (source, *nodes)}
-        assert copies["source"] <= 3.01
-        assert max(copies.values()) <= 3.01
-        assert sum(copies.values()) == pytest.approx(node_count, abs=0.01)
-
-    run_storage_test(tmp_path, go, 150)
-
-
-def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -> None:
-    async def go(made: StorageSite) -> None:
-        source, other = made.node("source"), made.node("other")
-        digest = source.create_artifact(b"a model")
-        made.set_artifact_rules('{"uploads_per_holder": 1}')
-        with source.services.files.gate.track_upload("ab" * 32):
-            fetching = asyncio.create_task(other.fetch(digest))
-            await wait_until_async(lambda: source.services.files.gate.refused)
-            assert not fetching.done()
-        assert (await fetching).read_bytes() == b"a model"
-        assert other.transfers.backoff.remaining_backoff_s("source") == 0.0
-
-    run_storage_test(tmp_path, go)
-
-
-def test_a_node_that_cannot_reach_the_other_holders_gets_it_from_the_busy_one(tmp_path: Path) -> None:
-    async def go(made: StorageSite) -> None:
-        source, other = made.node("source"), made.node("other")
-        made.node("hidden", reachable=False)
-        digest = source.create_artifact(b"a model")
-        made.set_artifact_rules('{"copies_per_holder": 1}')
-        made.cluster.apply_commands(AddHolder(digest, "hidden"))
-        with source.services.files.gate.track_upload(digest) as one:
-            one.sent_bytes = 7
-        assert (await other.fetch(digest)).read_bytes() == b"a model"
-
-    run_storage_test(tmp_path, go)
 
 
 # --- copies on storage nodes ----------------------------------------------------------------------------------------

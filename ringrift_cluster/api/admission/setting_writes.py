@@ -19,6 +19,7 @@ from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ChangedValue
 from statemachine.replica import Consistency
+from statemachine.settings import Artifacts
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -40,6 +41,12 @@ async def prepare_write(call: RequestContext, name: str, value: msgspec.Struct, 
     if isinstance(value, Template):
         defaults = normalize_values(value.argv, value.defaults)
         return PreparedWrite(msgspec.structs.replace(value, defaults=defaults), [])
+    if isinstance(value, Artifacts) and value.copies_per_holder != Artifacts().copies_per_holder:
+        warning = (
+            f"copies_per_holder={value.copies_per_holder} has no effect, because a node sends a file to every node "
+            "that requests it; to limit a node's bandwidth, set its transfer_bytes_per_s"
+        )
+        return PreparedWrite(value, [warning])
     if not isinstance(value, GameConfig):
         return PreparedWrite(value, [])
     # A comparison with an outdated config would fix sizes that this request does not change.

@@ -11,7 +11,6 @@ from starlette.types import Receive, Send
 from starlette.types import Scope as AsgiScope
 
 from executors.storage.batches import BATCH_HEADER, decode_batch, hash_batch_request, read_batch, store_intact_files
-from executors.storage.fetch import SPREAD_HEADER
 from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
 from executors.types import MAX_BATCH_FILES
@@ -29,13 +28,9 @@ from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import caller_authorization
 from statemachine.settings import Artifacts
 from statemachine.types import Scope
-from statemachine.work.availability import reachable_holders
 from statemachine.work.project_versions import PROJECT
 
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
-
-#: The number of bytes that are sent between calls to the rate limiter.
-CHUNK_BYTES = 256 * 1024
 
 
 @router.post(
@@ -49,8 +44,8 @@ async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) 
     The response omits artifacts that this node does not store or that are larger than 512 KiB, and contains at most
     2 MiB of contents. Request the omitted artifacts with `GET /artifacts/{digest}`.
 
-    A batch counts as one transfer. A node that has reached its transfer limit returns 503 with `Retry-After`. With the
-    header `Ringrift-Spread: 1`, the node also omits artifacts of which it has already sent its share of the copies.
+    A node that is already sending `artifacts.uploads_per_holder` batches returns 503 with `Retry-After`. That node
+    still sends single artifacts.
 
     A batch that includes project code requires a token with the `node` scope. Without that scope, the response also
     omits files that the cluster does not list.
@@ -66,9 +61,12 @@ async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) 
     if Scope.NODE not in GRANTS[call.caller.scope]:
         # A file without a row could be project code that has expired.
         digests = [row.digest for row in rows if row is not None]
-    if not call.services.files.gate.can_start_batch(state.artifact_rules if state is not None else Artifacts()):
-        raise Problem("saturated", "this node has reached its transfer limit; retry later")
-    return BatchResponse(call.services, digests, spread=bool(call.header(SPREAD_HEADER.encode())))
+    max_batches = (state.artifact_rules if state is not None else Artifacts()).uploads_per_holder
+    if call.services.files.gate.active_batch_count >= max_batches:
+        raise Problem(
+            "saturated", f"this node has reached its limit of {max_batches} batches; retry, or download single files"
+        )
+    return BatchResponse(call.services, digests)
 
 
 @router.put(
@@ -112,36 +110,23 @@ async def upload_artifact_batch(call: CurrentCall) -> StoredBatch:
 class BatchResponse(Response):
     """Reads small files and sends them within the limits of the node's `UploadLimiter`."""
 
-    def __init__(self, services: Services, digests: Sequence[str], *, spread: bool) -> None:
+    def __init__(self, services: Services, digests: Sequence[str]) -> None:
         super().__init__()
         self._services = services
         self._digests = digests
-        self._spread = spread
-        self._node_id = services.replica.status().node_id
 
     async def __call__(self, scope: AsgiScope, receive: Receive, send: Send) -> None:
         files = self._services.files
-        with files.gate.occupy_upload_slot():
+        with files.gate.track_upload(is_batch=True):
             contents = await asyncio.to_thread(read_batch, files.blobs, dict.fromkeys(self._digests))
-            if self._spread:
-                contents = {digest: data for digest, data in contents.items() if self._may_send(digest, len(data))}
-            sizes = {digest: len(data) for digest, data in contents.items()}
+            content_bytes = sum(map(len, contents.values()))
             body = msgspec.msgpack.encode(contents)
             del contents  # A slow client would otherwise keep two copies in memory.
-            with files.gate.track_batch(sizes):
-                headers = [(b"content-length", b"%d" % len(body)), (b"content-type", MSGPACK)]
-                await send({"type": "http.response.start", "status": 200, "headers": headers})
-                for start in range(0, len(body), CHUNK_BYTES):
-                    chunk = body[start : start + CHUNK_BYTES]
-                    await files.gate.limiter.wait_for_bandwidth(len(chunk))
-                    is_last = start + CHUNK_BYTES >= len(body)
-                    await send({"type": "http.response.body", "body": chunk, "more_body": not is_last})
-
-    def _may_send(self, digest: str, size_bytes: int) -> bool:
-        """Return whether this node has not sent its share of a file's copies yet."""
-        state = self._services.replica.live_state()
-        if state is None:
-            return True
-        other_holders = sum(name != self._node_id for name, _ in reachable_holders(state, state.artifacts.get(digest)))
-        gate = self._services.files.gate
-        return not gate.has_sent_enough_copies_of_file(digest, size_bytes, other_holders, state.artifact_rules)
+            headers = [(b"content-length", b"%d" % len(body)), (b"content-type", MSGPACK)]
+            await send({"type": "http.response.start", "status": 200, "headers": headers})
+            offset = 0
+            while piece := body[offset : offset + files.gate.choose_piece_bytes()]:
+                offset += len(piece)
+                await files.gate.limiter.wait_for_bandwidth(len(piece))
+                await send({"type": "http.response.body", "body": piece, "more_body": offset < len(body)})
+            files.gate.sent_bytes += content_bytes

@@ -13,7 +13,6 @@ from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
 from starlette.types import Scope as Scope_
 
-from executors.storage.fetch import SPREAD_HEADER
 from executors.storage.limits import UploadLimiter
 from executors.storage.upload_progress import count_incoming_bytes
 from executors.types import FETCHED_BYTES_HEADER
@@ -40,7 +39,6 @@ from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import Code
 from statemachine.replica import Consistency
 from statemachine.schema.artifacts import Artifact
-from statemachine.settings import Artifacts
 from statemachine.state import State
 from statemachine.types import HEX, Scope
 from statemachine.work import availability
@@ -117,9 +115,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     Use `HEAD` to check whether the node has the artifact and to get its size. The ETag is the digest, so byte ranges
     from separate requests always belong to the same contents.
 
-    A node that has reached its transfer limit returns 503 with `Retry-After`. A request with the header
-    `Ringrift-Spread: 1` is also rejected if other nodes have the artifact and this node has already sent its share of
-    the copies.
+    A node that has the artifact always sends it. Concurrent downloads share the node's bandwidth.
 
     If the node has no copy but can access an object store that has one, it fetches the artifact from the store. With
     `bring`, it also fetches from other nodes. The node returns 503 until the fetch is complete, with its progress in
@@ -152,15 +148,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    rules, other_holders = _find_other_nodes_storing_artifact(services, digest)
-    if not services.files.gate.can_start_upload(
-        digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
-    ):
-        alternatives = (
-            f" or download from {', '.join(other_holders)}" if other_holders else " (no other live node has a copy)"
-        )
-        raise Problem("saturated", f"this node has reached its transfer limit; retry later{alternatives}")
-    return RateLimitedFileResponse(path, digest, services.files.gate, headers)
+    return RateLimitedFileResponse(path, services.files.gate, headers)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:
@@ -185,32 +173,20 @@ async def _authorize_download(call: RequestContext, digest: str) -> None:
         call.authorize(Scope.NODE)
 
 
-def _find_other_nodes_storing_artifact(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
-    """Return the replication settings and the addresses of the other live nodes that store an artifact."""
-    state = services.replica.live_state()
-    if state is None:
-        return Artifacts(), []
-    own_node_id = services.replica.status().node_id
-    holders = availability.reachable_holders(state, state.artifacts.get(digest))
-    return state.artifact_rules, [address for name, address in holders if name != own_node_id]
-
-
 class RateLimitedFileResponse(FileResponse):
     """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
-    chunk_size = 1024 * 1024
-
-    def __init__(self, path: Path, digest: str, gate: UploadLimiter, headers: dict[str, str]) -> None:
+    def __init__(self, path: Path, gate: UploadLimiter, headers: dict[str, str]) -> None:
         super().__init__(path, media_type="application/octet-stream", headers=headers)
-        self._digest = digest
         self._gate = gate
 
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
-        with self._gate.track_upload(self._digest) as transfer:
+        with self._gate.track_upload():
 
             async def send_with_rate_limit(message: Message) -> None:
                 await self._gate.limiter.wait_for_bandwidth(len(message.get("body", b"")))
                 await send(message)
-                transfer.sent_bytes += len(message.get("body", b""))
+                self._gate.sent_bytes += len(message.get("body", b""))
+                self.chunk_size = self._gate.choose_piece_bytes()
 
             await super().__call__(scope, receive, send_with_rate_limit)

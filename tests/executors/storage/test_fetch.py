@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import os
 import random
@@ -14,14 +15,12 @@ import httpx
 import pytest
 
 from executors.storage.fetch import ArtifactDownloader, FetchFailed, FetchTimeouts
-from executors.storage.limits import SETTLE_S, WINDOW_S, PeerBackoff, RateLimiter, UploadLimiter
+from executors.storage.limits import UPLOAD_BUFFER_BYTES, PeerBackoff, RateLimiter, UploadLimiter
 from executors.storage.store import BlobStore
 from statemachine.queries import ResolvedInput
-from statemachine.settings import Artifacts
 from tests.executors.holders import DATA, DIGEST, Holder
 
 QUICK = FetchTimeouts(unreachable_s=0.5, busy_s=20.0, pause_s=0.01)
-X = "ab" * 32
 
 
 class OrderedDownloader(ArtifactDownloader):
@@ -180,43 +179,12 @@ async def test_fetch_respects_the_nodes_rate_limit(tmp_path: Path, holder: Calla
 # --- how much one holder sends ----------------------------------------------------------------------------------
 
 
-def test_a_holder_sends_its_share_while_others_hold_the_file_or_are_about_to() -> None:
-    now = [0.0]
-    gate, rules = UploadLimiter(lambda: now[0]), Artifacts(copies_per_holder=2, uploads_per_holder=3)
-
-    def sent() -> None:
-        with gate.track_upload(X) as one:
-            one.sent_bytes = 100
-
-    assert gate.can_start_upload(X, 100, 0, rules, spread=True)
-    sent()
-    assert gate.can_start_upload(X, 100, 1, rules, spread=True)
-    sent()
-    assert not gate.can_start_upload(X, 100, 1, rules, spread=True)
-    assert not gate.can_start_upload(X, 100, 0, rules, spread=True), "those that have just got it are about to hold it"
-    assert gate.can_start_upload(X, 100, 1, rules, spread=False), "who cannot go elsewhere gets it"
-    assert gate.can_start_upload("cd" * 32, 100, 5, rules, spread=True)
-    now[0] = SETTLE_S + 1
-    assert gate.can_start_upload(X, 100, 0, rules, spread=True), "nobody else has it after all"
-    assert not gate.can_start_upload(X, 100, 1, rules, spread=True)
-    now[0] = WINDOW_S + 1
-    assert gate.can_start_upload(X, 100, 1, rules, spread=True)
-    assert gate.sent_bytes == 200
-
-
-def test_transfers_at_a_time_are_bounded_for_everybody() -> None:
-    gate, rules = UploadLimiter(), Artifacts(uploads_per_holder=2)
-    with gate.track_upload("a" * 64), gate.track_upload("b" * 64):
-        assert not gate.can_start_upload(X, 1, 0, rules, spread=False)
-        assert gate.active_upload_count == 2
-    assert gate.can_start_upload(X, 1, 0, rules, spread=False)
-    assert gate.refused == 1
-
-
-def test_partial_transfer_counts_by_its_bytes() -> None:
-    gate, rules = UploadLimiter(), Artifacts(copies_per_holder=1)
-    for _ in range(9):
-        assert gate.can_start_upload(X, 100, 1, rules, spread=True) or gate.refused
-        with gate.track_upload(X) as one:
-            one.sent_bytes = 1
-    assert gate.refused
+@pytest.mark.parametrize("upload_count", [1, 50, 200])
+def test_concurrent_uploads_share_the_memory_and_each_gets_a_turn_every_second(upload_count: int) -> None:
+    gate = UploadLimiter()
+    with contextlib.ExitStack() as uploads:
+        for _ in range(upload_count):
+            uploads.enter_context(gate.track_upload())
+        assert gate.choose_piece_bytes() * upload_count <= UPLOAD_BUFFER_BYTES
+        gate.limiter.bytes_per_s = 1_000_000
+        assert gate.choose_piece_bytes() * upload_count <= 1_000_000

@@ -72,10 +72,7 @@ async def test_a_transfer_advances_with_others_only_while_it_waits_for_a_slot() 
 
 
 @pytest.mark.parametrize("is_stalled_on_bucket", [False, True])
-async def test_a_job_queues_at_a_busy_holder_for_a_limited_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_stalled_on_bucket: bool
-) -> None:
-    monkeypatch.setattr("executors.storage.waiting_jobs.MAX_REPORTS_AT_BUSY_HOLDER", 2)
+async def test_a_refusal_is_not_an_advance(tmp_path: Path, is_stalled_on_bucket: bool) -> None:
     headers = {FETCHED_BYTES_HEADER: "0"} if is_stalled_on_bucket else {}
     digest, blobs, reports = "ab" * 32, BlobStore(tmp_path), []
     async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(503, headers=headers))) as http:
@@ -85,5 +82,4 @@ async def test_a_job_queues_at_a_busy_holder_for_a_limited_time(
                 with pytest.raises(FetchFailed):
                     await downloader.fetch_file_without_retry(digest, 10, [("holder", "http://holder:1")])
                 reports.append(blobs.waiting_jobs.collect_advances("n1"))
-    report = {} if is_stalled_on_bucket else {TransferPosition(digest, "holder"): ["w.1"]}
-    assert reports == [{}, report, report, {}]
+    assert not any(reports)

@@ -11,11 +11,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from executors.storage import batches, limits
+from executors.storage import batches
 from executors.storage.batches import fetch_small_files
-from executors.storage.limits import RateLimiter, UploadLimiter
+from executors.storage.limits import RateLimiter
 from ringrift_cluster.client import AsyncClient, Refused
-from statemachine.commands.artifacts import AddHolder
 from statemachine.queries import resolve_input
 from tests.ringrift_cluster.small_files.conftest import create_files
 from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSite
@@ -142,33 +141,20 @@ async def test_both_nodes_apply_their_bandwidth_limits(site: StorageSite) -> Non
     assert waits == pytest.approx({"sender": 30, "receiver": 30}, rel=0.01)
 
 
-async def test_a_batch_is_one_upload_and_counts_as_a_copy_of_each_file(
+async def test_only_batches_count_towards_the_limit_of_batches(
     site: StorageSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("executors.storage.fetch._parse_retry_after_seconds", lambda response: 0.0)
-    site.set_artifact_rules('{"uploads_per_holder": 1, "copies_per_holder": 1}')
-    holder, first, second = site.node("holder"), site.node("first"), site.node("second")
+    site.set_artifact_rules('{"uploads_per_holder": 1}')
+    holder, reader = site.node("holder"), site.node("reader")
     digests = create_files(holder, 3)
     gate = holder.services.files.gate
-    with gate.occupy_upload_slot():
-        assert await fetch(first, digests) == set()
-    assert await fetch(first, digests[:2]) == set(digests[:2])
-    assert await fetch(second, digests) == {digests[2]}
-    site.cluster.apply_commands(*(AddHolder(digest, "first") for digest in digests[:2]))
-    assert await fetch(second, digests) == set(digests[:2])
-    assert (gate.sent_bytes, gate.active_upload_count) == (300, 0)
-
-
-def test_the_upload_history_is_not_scanned_after_every_upload(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_FILES", 4)
-    gate = UploadLimiter(lambda: 0.0)
-    rebuilds = 0
-    for number in range(64):
-        history = gate._sent
-        with gate.track_upload(str(number)) as upload:
-            upload.sent_bytes = 1
-        rebuilds += gate._sent is not history
-    assert rebuilds == 4
+    with gate.track_upload(is_batch=True):
+        assert await fetch(reader, digests) == set()
+        await reader.fetch(digests[0])
+    with gate.track_upload():
+        assert await fetch(reader, digests) == set(digests[1:])
+    assert (gate.sent_bytes, gate.active_upload_count, gate.active_batch_count) == (300, 0, 0)
 
 
 async def test_the_client_verifies_a_batch(site: StorageSite, network: InProcessNetwork) -> None:
