@@ -371,3 +371,5 @@ PIPELINE_ITEM_LIMIT = 7
 GANG_EXCUSES = 7
 
 # Level 8
+#: A voter that has a file uploads it to the bucket, in preference to a worker. All nodes must choose the same uploader.
+VOTER_BUCKET_UPLOADS = 8

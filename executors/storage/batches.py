@@ -44,6 +44,8 @@ _MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
 FALLBACK_S = 60.0
 #: Number of times that a batch is requested from a holder that is at its upload limit.
 MAX_BUSY_ATTEMPTS = 3
+#: Every worker may hold a file, and each worker behind a firewall costs a timeout.
+MAX_HOLDERS_PER_FILE = 3
 
 #: The request header with `hash_batch_request`, which limits a node's proof of its token to the requested files.
 BATCH_HEADER = "ringrift-batch"
@@ -82,7 +84,8 @@ async def fetch_small_files(
     missing = {file.digest: file for file in files if is_small_file(file.size_bytes)}
     stored: set[str] = set()
     asked: set[tuple[str, str]] = set()
-    while files_by_holder := _assign_files_to_holders(transfers, missing.values(), asked):
+    for _ in range(MAX_HOLDERS_PER_FILE):
+        files_by_holder = _assign_files_to_holders(transfers, missing.values(), asked)
         batches = []
         for holder, assigned_files in files_by_holder.items():
             asked.update((file.digest, holder[0]) for file in assigned_files)
@@ -100,7 +103,10 @@ async def fetch_small_files(
 def _assign_files_to_holders(
     transfers: ArtifactDownloader, files: Iterable[ResolvedInput], asked: set[tuple[str, str]]
 ) -> dict[Holder, list[ResolvedInput]]:
-    """Assign each file to the holder that has most of the files. Different nodes break ties differently."""
+    """Assign each file to the holder that has most of the files, preferring voters and storage nodes.
+
+    Different nodes break ties differently.
+    """
 
     def can_ask(digest: str, name: str, address: str) -> bool:
         if not transfers.is_address_usable(address):
@@ -111,7 +117,11 @@ def _assign_files_to_holders(
     choices = [(file, [holder for holder in file.holders if can_ask(file.digest, *holder)]) for file in files]
     file_counts = Counter(holder for _, holders in choices for holder in holders)
     ranks = {
-        holder: (count, hashlib.blake2b(f"{transfers.peer} {holder[0]}".encode()).digest())
+        holder: (
+            transfers.node_watch.is_file_server(holder[0]),
+            count,
+            hashlib.blake2b(f"{transfers.peer} {holder[0]}".encode()).digest(),
+        )
         for holder, count in file_counts.items()
     }
     files_by_holder = defaultdict(list)

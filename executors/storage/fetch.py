@@ -1,6 +1,6 @@
 """Downloads and verifies artifacts from their holders, which are the nodes that store a copy.
 
-order      each node tries the holders in a different order, which spreads the load when many nodes need one file
+order      voters and storage nodes come first; each node shuffles equal holders, which spreads the load
 lost       unreliable holders are tried last, and are left as soon as they are silent
 busy       a holder that cannot send the file yet returns a retry delay, which is neither a failure nor progress
 resume     bytes received before a holder failed are kept, and the next holder sends the rest
@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+import math
 import random
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -53,6 +54,10 @@ Holder = tuple[str, str]
 #: A fetch fails after this many rounds in which no holder delivered the file.
 MAX_FETCH_ROUNDS = 3
 MAX_RETRY_DELAY_S = 2.0
+#: A voter is skipped for at most this long after a failure, because a node behind NAT may have no other source.
+MAX_VOTER_BACKOFF_S = 5.0
+#: A round skips the remaining workers after this many connections have timed out. Dozens can be behind firewalls.
+MAX_CONNECT_TIMEOUTS = 3
 #: The source in the progress of a file that another node fetches for this one. The response does not name the store.
 PROXIED_SOURCE = "the object store"
 BUSY_STATUSES = (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS)
@@ -323,7 +328,10 @@ class ArtifactDownloader:
     async def _fetch_from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
         retry_delays_s: list[float] = []
         unreachable: list[str] = []
-        for name, address in sorted(holders, key=lambda holder: self.node_watch.is_unreliable(holder[0])):
+        timeout_count = 0
+        for name, address in sorted(holders, key=self._rank_holder):
+            if timeout_count >= MAX_CONNECT_TIMEOUTS and not self.node_watch.is_file_server(name):
+                continue
             if self.is_copy_excluded(digest, name):
                 errors.append(f"{name} was skipped because it recently sent a corrupt copy")
                 continue
@@ -331,7 +339,8 @@ class ArtifactDownloader:
                 errors.append(f"{name} accepts no connections, and has not uploaded the file to a storage node yet")
                 unreachable.append(name)
                 continue
-            if wait_s := self.backoff.remaining_backoff_s(name):
+            max_delay_s = MAX_VOTER_BACKOFF_S if self.node_watch.is_voter(name) else math.inf
+            if wait_s := self.backoff.remaining_backoff_s(name, max_delay_s):
                 errors.append(f"{name} was recently unreachable and is skipped for another {wait_s:.0f} s")
                 unreachable.append(name)
                 continue
@@ -346,6 +355,7 @@ class ArtifactDownloader:
                 retry_delays_s.append(error.retry_after_s)
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
+                timeout_count += isinstance(error, httpx.ConnectTimeout)
                 self.backoff.record_failure(name)
                 self.working_addresses.discard(address)
                 unreachable.append(name)
@@ -353,6 +363,13 @@ class ArtifactDownloader:
             except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
         raise FetchFailed(_format_fetch_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
+
+    def _rank_holder(self, holder: Holder) -> tuple[bool, bool, bool, bool]:
+        name, _ = holder
+        is_backing_off = self.backoff.remaining_backoff_s(name) > 0
+        is_worker = not self.node_watch.is_file_server(name)
+        is_failed_worker = is_worker and self.backoff.has_failed(name)
+        return self.node_watch.is_unreliable(name), is_backing_off, is_worker, is_failed_worker
 
     def _shuffle_holders_deterministically(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
         def hash_holder(holder: Holder) -> bytes:

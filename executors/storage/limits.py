@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections import Counter
@@ -38,28 +39,30 @@ class PeerBackoff:
         self._clock_s = clock_s
         self._rng = rng or random.Random()
         self._failures: Counter[str] = Counter()
-        self._until_s: dict[str, float] = {}
+        #: The time of the last failure, and the delay that follows it.
+        self._delays_s: dict[str, tuple[float, float]] = {}
 
     def record_failure(self, name: str) -> None:
         self._failures[name] += 1
-        self._until_s[name] = self._clock_s() + self._backoff.compute_delay_s(self._failures[name], self._rng.random())
+        self._delays_s[name] = self._clock_s(), self._backoff.compute_delay_s(self._failures[name], self._rng.random())
 
     def record_success(self, name: str) -> None:
         self._failures.pop(name, None)
-        self._until_s.pop(name, None)
+        self._delays_s.pop(name, None)
 
     def has_failed(self, name: str) -> bool:
         """Return whether the last attempt failed, even if its delay has passed."""
         return name in self._failures
 
-    def remaining_backoff_s(self, name: str) -> float:
+    def remaining_backoff_s(self, name: str, max_delay_s: float = math.inf) -> float:
         """Return the seconds until `name` may be contacted again, or 0 if it may be contacted now."""
-        return max(0.0, self._until_s.get(name, 0.0) - self._clock_s())
+        failed_at_s, delay_s = self._delays_s.get(name, (0.0, 0.0))
+        return max(0.0, failed_at_s + min(delay_s, max_delay_s) - self._clock_s())
 
     def clear(self) -> None:
         """Clear all recorded failures, for example when an operator requests a retry."""
         self._failures.clear()
-        self._until_s.clear()
+        self._delays_s.clear()
 
 
 class RateLimiter:

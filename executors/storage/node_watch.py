@@ -31,6 +31,17 @@ class NodeWatch:
         node = state.peers.get(name) if state is not None else None
         return node is not None and not is_node_reliable(node)
 
+    def is_voter(self, name: str) -> bool:
+        state = self._read_state()
+        return state is not None and name in state.index.voter_peers
+
+    def is_file_server(self, name: str) -> bool:
+        """Return whether a node is a voter or a storage node. Any other node may be behind NAT or a slow uplink."""
+        state = self._read_state()
+        if state is None or (node := state.peers.get(name)) is None:
+            return False
+        return node.role == "voter" or state.artifact_rules.storage_label in node.facts.labels
+
     def is_either_node_lost(self, name: str) -> bool:
         """Return whether this node or the other node of a transfer has lost contact with the cluster."""
         return self._is_cut_off() or self.is_unreliable(name)

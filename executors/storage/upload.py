@@ -290,9 +290,9 @@ class _ChunkRequest:
 class UploadReceiver:
     """Receives uploads, keeping a separate partial file per sender. Use an instance from a single event loop."""
 
-    def __init__(self, blobs: BlobStore, max_uploads: int = 64) -> None:
+    def __init__(self, blobs: BlobStore, max_uploads: int = 256) -> None:
         self._blobs = blobs
-        #: The maximum number of concurrent uploads.
+        #: The maximum number of concurrent uploads. A single voter receives the outputs of every worker's slots.
         self._max_uploads = max_uploads
         self._writing: dict[Path, _ChunkRequest] = {}
 

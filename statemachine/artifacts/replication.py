@@ -13,6 +13,7 @@ from statemachine.artifacts.durability import Durability, configured_copies, cou
 from statemachine.artifacts.placement import compute_rendezvous_hash
 from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.artifacts.spare_games import choose_nodes_for_spare_games
+from statemachine.feature_levels import VOTER_BUCKET_UPLOADS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -149,7 +150,8 @@ def _plan_copies_of_rows(state: State, rows: Iterable[Artifact], next_offset: in
             chosen += [peer for peer in stand_ins if peer.draining or not endangered]
         planned = [copy(p.peer, p.address) for p in chosen]
         planned += [
-            copy(store, "", via=_choose_node_to_upload_to_store(row, nodes_by_store[store])) for store in missing_stores
+            copy(store, "", via=_choose_node_to_upload_to_store(state, row, nodes_by_store[store]))
+            for store in missing_stores
         ]
         if endangered:
             evacuation.plan_evacuation_copy(row, planned, copy)
@@ -267,11 +269,14 @@ def compute_free_storage_bytes(state: State, peer: Peer) -> int:
     return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
 
 
-def _choose_node_to_upload_to_store(row: Artifact, store_nodes: list[Peer]) -> str:
+def _choose_node_to_upload_to_store(state: State, row: Artifact, store_nodes: list[Peer]) -> str:
     """Choose the node that uploads a file to an object store, preferring an undrained node that has the file."""
+    prefers_voters = state.cluster.supports(VOTER_BUCKET_UPLOADS)
 
-    def uploader_sort_key(peer: Peer) -> tuple[bool, bool, bytes]:
+    def uploader_sort_key(peer: Peer) -> tuple[bool, bool, bool, bytes]:
         lacks_valid_copy = peer.peer not in row.holders or peer.peer in row.doubted
-        return peer.draining, lacks_valid_copy, compute_rendezvous_hash(row.digest, peer.peer)
+        # A worker needs its uplink for the outputs of its next job.
+        is_spared = prefers_voters and peer.role != "voter"
+        return peer.draining, lacks_valid_copy, is_spared, compute_rendezvous_hash(row.digest, peer.peer)
 
     return min(store_nodes, key=uploader_sort_key).peer

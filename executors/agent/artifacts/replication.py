@@ -250,12 +250,20 @@ class ArtifactReplicator:
         pushable = [
             copy for copy in copies if copy.address and copy.target != peer and _is_peer_a_copy_source(peer, copy)
         ]
+        pushable = [copy for copy in pushable if not self._is_left_to_voter(copy)]
         self._push_after_s = rules.push_after_ms / 1000
         overdue = self._find_overdue_copies(pushable, 0.0 if self._is_syncing else self._push_after_s)
         self._planned_copies.update((copy.digest, copy.target) for copy in (*assigned, *pushable, *fallbacks))
         self._waiting_fetches.update(copy.digest for copy in assigned if not copy.via)
         self._waiting_uploads.update(copy.digest for copy in assigned if copy.via)
         return self._order_attempts(assigned), self._order_attempts(overdue)
+
+    def _is_left_to_voter(self, copy: PlannedCopy) -> bool:
+        """Return whether a voter can supply a copy, which every worker that holds the file would otherwise push."""
+        nodes = self._transfers.node_watch
+        if self.is_leaving or nodes.is_file_server(self._store.peer):
+            return False
+        return any(nodes.is_voter(name) and not nodes.is_unreliable(name) for name, _ in copy.sources)
 
     def _order_attempts(self, copies: list[PlannedCopy]) -> list[PlannedCopy]:
         """Return the copies that are not backing off: first copies first, and recently failed copies last."""

@@ -8,9 +8,14 @@ import contextlib
 import httpx
 import pytest
 
-from executors.storage.batches import decode_batch
+from executors.storage.batches import decode_batch, fetch_small_files
+from executors.storage.fetch import MAX_CONNECT_TIMEOUTS, MAX_VOTER_BACKOFF_S, FetchFailed
+from executors.storage.limits import PeerBackoff
+from executors.storage.node_watch import NodeWatch
 from statemachine.commands.artifacts import AddHolder
-from tests.support.storage_nodes import InProcessNetwork, StorageSite
+from statemachine.queries import resolve_input
+from statemachine.settings import Artifacts
+from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSite
 
 #: Workers of release 0.7.0 and earlier send this header, even if they can reach no other holder.
 RELEASED_HEADERS = {"ringrift-spread": "1"}
@@ -57,3 +62,60 @@ async def test_a_limit_without_effect_is_stored_with_a_warning(
     response = await site.http.put(f"{site.url}/voter/settings/artifacts", json={"value": {field: 9}})
     assert len(response.raise_for_status().json().get("warnings", ())) == warning_count
     assert getattr(site.cluster.state.artifact_rules, field) == 9
+
+
+def add_worker(site: StorageSite, name: str) -> StorageNode:
+    worker = site.node(name, reachable=False)
+    worker.transfers.node_watch = NodeWatch(lambda: site.cluster.state)
+    return worker
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_workers_spread_over_the_voters_and_do_not_ask_each_other(
+    site: StorageSite, network: InProcessNetwork, is_batch: bool
+) -> None:
+    voters = [site.node(name, role="voter") for name in ("v1", "v2")]
+    (digest,) = {voter.create_artifact(b"weights", "model") for voter in voters}
+    for number in range(10):
+        worker = add_worker(site, f"w{number}")
+        if is_batch:
+            await fetch_small_files(worker.transfers, [resolve_input(site.cluster.state, "", digest)])
+        else:
+            await worker.fetch(digest)
+        site.cluster.apply_commands(AddHolder(digest, worker.name))
+    assert len(network.requests) == 10
+    assert all(voter.services.files.gate.sent_bytes for voter in voters)
+
+
+async def test_a_worker_returns_to_its_voter_soon_although_fifty_other_holders_are_silent(
+    site: StorageSite, network: InProcessNetwork
+) -> None:
+    digest = site.node("voter", role="voter").create_artifact(b"weights", "model")
+    transfers = add_worker(site, "worker").transfers
+    now_s = 0.0
+    transfers.backoff = PeerBackoff(lambda: now_s)
+    for _ in range(10):
+        transfers.backoff.record_failure("voter")
+
+    async def drop_packets_to_workers(request: httpx.Request) -> None:
+        if not request.url.path.startswith("/voter/"):
+            raise httpx.ConnectTimeout("")
+
+    network.intercept = drop_packets_to_workers
+    holders = [(name, f"{site.url}/{name}") for name in ("voter", *map(str, range(50)))]
+    with pytest.raises(FetchFailed):
+        await transfers.fetch_file_without_retry(digest, 7, holders)
+    now_s += MAX_VOTER_BACKOFF_S
+    await transfers.fetch_file_without_retry(digest, 7, holders)
+    assert len(set(network.requests)) == len(network.requests) == 2 * MAX_CONNECT_TIMEOUTS + 1
+
+
+@pytest.mark.parametrize("is_on_voter", [False, True])
+async def test_a_worker_pushes_only_the_files_that_no_voter_has(site: StorageSite, is_on_voter: bool) -> None:
+    voter, _ = (site.node(name, role="voter") for name in ("v1", "v2"))
+    worker = add_worker(site, "worker")
+    worker.create_artifact(b"weights", "model")
+    if is_on_voter:
+        voter.create_artifact(b"weights", "model")
+    await worker.storage.replicator.replicate_next_batch(Artifacts(push_after_ms=0), push_immediately=False)
+    assert worker.storage.status().sent == (0 if is_on_voter else 2)

@@ -115,6 +115,13 @@ def carried(cluster: StateMachineCluster) -> list[tuple[str, str, str]]:
     return [(copy.digest, copy.target, copy.via) for copy in replication.plan_copies(cluster.state).copies]
 
 
+def test_a_voter_uploads_to_the_store_although_many_workers_hold_the_file():
+    cluster = given(replace(join_node("v", labels=(S3,)), role="voter"), file(X, "v"))
+    for number in range(20):
+        cluster.apply_steps(join_node(f"w{number}", labels=(S3,)), AddHolder(X, f"w{number}"))
+    assert carried(cluster) == [(X, S3, "v")]
+
+
 def test_a_file_goes_into_the_store_by_a_node_with_access_that_holds_it():
     cluster = given(
         join_node("s1", labels=("storage", S3)), join_node("s2", labels=(S3,)), join_node("w"), file(X, "s2")
