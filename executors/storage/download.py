@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -24,6 +25,8 @@ log = logging.getLogger(__name__)
 
 #: Number of bytes buffered before a worker thread writes and hashes them. The download continues during the write.
 WRITE_BYTES = 2 * 1024 * 1024
+#: A slow transfer is written at this interval, because other nodes judge its progress by its partial file.
+WRITE_INTERVAL_S = 1.0
 
 #: The file offset at which a byte stream starts, and the stream itself.
 OffsetStream = tuple[int, AsyncIterator[bytes]]
@@ -127,20 +130,23 @@ async def write_stream_chunks(
     write: Callable[[bytearray], None],
     run: ThreadRunner,
     limiter: RateLimiter = RateLimiter(),
+    clock_s: Callable[[], float] = time.monotonic,
 ) -> None:
     """Write chunks in a worker thread while more arrive. If the stream fails, the received bytes are still written."""
     buffer = bytearray()
+    written_at_s = clock_s()
     pending_write: asyncio.Future[None] | None = None
     try:
         async for chunk in chunks:
             buffer += chunk
-            if len(buffer) >= WRITE_BYTES:
+            if len(buffer) >= limiter.choose_piece_bytes(WRITE_BYTES) or clock_s() - written_at_s >= WRITE_INTERVAL_S:
                 await limiter.wait_for_bandwidth(len(buffer))
                 if pending_write is not None:
                     # A thread cannot be cancelled, and its write must finish before the file is opened again.
                     await asyncio.shield(pending_write)
                 pending_write = asyncio.ensure_future(run(write, buffer))
                 buffer = bytearray()
+                written_at_s = clock_s()
         await limiter.wait_for_bandwidth(len(buffer))
     finally:
         if pending_write is not None:

@@ -233,16 +233,19 @@ class ArtifactDownloader:
         """Return the local path of a file, downloading it if necessary. Raises FetchFailed and OSError.
 
         `refresh_holders` looks up the file's current holders before each retry. The time limits start again whenever
-        the value of `read_progress_mark` changes, which means that a transfer that the caller waits for has advanced.
+        the partial file has grown, or the value of `read_progress_mark` changes, which means that another transfer that
+        the caller waits for has advanced.
         """
         progress_mark, progress_at_s = read_progress_mark(), self.clock_s()
-        attempt = 0
+        attempt = furthest_bytes = 0
         while True:
             try:
                 return await self.fetch_file_without_retry(item.digest, item.size_bytes, item.holders, item.store_nodes)
             except FetchFailed as error:
                 if (new_mark := read_progress_mark()) != progress_mark:
                     progress_mark, progress_at_s = new_mark, self.clock_s()
+                if (partial_bytes := self._measure_partial_file(item.digest)) > furthest_bytes:
+                    furthest_bytes, progress_at_s = partial_bytes, self.clock_s()
                 elapsed_s = self.clock_s() - progress_at_s
                 if error.retry_after_s:
                     if elapsed_s > self.timeouts.busy_s:
@@ -257,6 +260,12 @@ class ArtifactDownloader:
                     pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).compute_delay_s(attempt)
             await asyncio.sleep(pause)
             item = await refresh_holders()
+
+    def _measure_partial_file(self, digest: str) -> int:
+        try:
+            return self.blobs.get_fetch_path(digest).stat().st_size
+        except FileNotFoundError:
+            return 0
 
     async def fetch_file_without_retry(
         self,
@@ -344,6 +353,7 @@ class ArtifactDownloader:
                 errors.append(f"{name} was recently unreachable and is skipped for another {wait_s:.0f} s")
                 unreachable.append(name)
                 continue
+            start_bytes = self._measure_partial_file(digest)
             try:
                 return await self._download_from_source(
                     digest, name, partial(self._request_file_from_holder, digest, address)
@@ -356,6 +366,8 @@ class ArtifactDownloader:
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
                 timeout_count += isinstance(error, httpx.ConnectTimeout)
+                if self._measure_partial_file(digest) > start_bytes:
+                    self.backoff.record_success(name)  # The delay grows only while attempts deliver nothing.
                 self.backoff.record_failure(name)
                 self.working_addresses.discard(address)
                 unreachable.append(name)

@@ -33,6 +33,8 @@ from statemachine.errors import UNDECODABLE
 CHUNK_BYTES = 8 * 1024 * 1024
 #: The number of bytes of a request that are in memory at a time.
 READ_BYTES = 1024 * 1024
+#: The write timeout applies to each piece of this size, and each piece counts as progress.
+SEND_BYTES = 64 * 1024
 #: A request that has delivered nothing for this long gives way to a new request for the same partial file.
 SILENT_REQUEST_S = 5.0
 #: A partial file that has not grown for this long loses its reserved space, and no longer counts towards the limit on
@@ -218,10 +220,12 @@ class Uploader:
             if not data:
                 raise UploadFailed(f"{path} is truncated: it ends before byte {start}")
             await limiter.wait_for_bandwidth(len(data))
-            start += len(data)
-            upload.done_bytes = start
-            self._transfers.node_watch.record_chunk(upload.target)
-            yield data
+            for offset in range(0, len(data), SEND_BYTES):
+                piece = data[offset : offset + SEND_BYTES]
+                start += len(piece)
+                upload.done_bytes = start
+                self._transfers.node_watch.record_chunk(upload.target)
+                yield piece
 
 
 def _extract_error_field(response: httpx.Response, name: str) -> str:

@@ -22,6 +22,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from ringrift_cluster.connections.coalesced_writes import WriteCoalescingTransport
 from ringrift_cluster.connections.cross_site import Headers
+from ringrift_cluster.connections.tcp import count_acknowledged_bytes
 from ringrift_cluster.protocol import problems
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
@@ -204,6 +205,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._unparsed_bytes = 0
         self._discarded_bytes = 0
         self._unread = (0, 0.0)
+        self._acknowledged_bytes = 0
         self._problem: Problem | None = None
         self._linger_until: float | None = None
         #: The pending rejection, which is sent after the responses to earlier requests. Further input is discarded.
@@ -234,6 +236,11 @@ class LimitedHttpConnection(HttpToolsProtocol):
         else:
             if self._unparsed_bytes > self.tracker.limits.header_bytes:
                 self.reject_request(self._build_headers_too_large_error())
+
+    def resume_writing(self) -> None:
+        # A download refills the buffer at once, so the periodic check would always find the same size.
+        self._unread = (0, 0.0)
+        super().resume_writing()
 
     def timeout_keep_alive_handler(self) -> None:
         """Disable uvicorn's keep-alive timeout, because `enforce_timeouts` enforces the idle timeout."""
@@ -442,7 +449,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
     def _abort_if_client_stopped_reading(self, now: float, limits: ConnectionLimits) -> int:
         size = self.transport.get_write_buffer_size()
         previous_size, since = self._unread
-        if not size or size < previous_size or not previous_size:
+        if not size or self._has_client_received_more() or size < previous_size or not previous_size:
             self._unread = (size, now)
         elif now - since > limits.unread_s:
             self.abort_connection("unread")
@@ -450,3 +457,9 @@ class LimitedHttpConnection(HttpToolsProtocol):
         else:
             self._unread = (size, since)
         return size
+
+    def _has_client_received_more(self) -> bool:
+        """Ask the kernel, because a slow client can take minutes to drain the buffers below this transport."""
+        previous_bytes = self._acknowledged_bytes
+        self._acknowledged_bytes = count_acknowledged_bytes(self.transport.get_extra_info("socket"))
+        return self._acknowledged_bytes > previous_bytes

@@ -22,6 +22,7 @@ from executors.agent.concurrency import run_until_first_done
 from executors.storage import paced_writes
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.connections.tcp import create_node_transport
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.assembly import LoadedExtensions, NodeAssembly
 from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
@@ -132,7 +133,6 @@ class Node:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1):
             loop.add_signal_handler(number, self.shutdown.on_signal, number)
-        limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
         timeout = httpx.Timeout(30.0, connect=3.0)
         try:
             stored_token = None if self._token else credentials.read_own_token(config.data_dir)
@@ -155,7 +155,7 @@ class Node:
             allows_named_token=self._accept_named_token_or_shut_down,
         )
         async with httpx.AsyncClient(
-            timeout=timeout, auth=self._auth, limits=limits, verify=verify, trust_env=False
+            timeout=timeout, auth=self._auth, transport=create_node_transport(verify), trust_env=False
         ) as http:
             if await self._join_cluster(http):
                 async with self._open_replica(http) as replica:

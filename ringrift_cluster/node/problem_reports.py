@@ -102,7 +102,7 @@ class NodeProblemReporter:
             target, error = next(iter(storage.failing_uploads.items()))
             text = f"uploads to {targets} keep failing ({error})"
             if not target.startswith(STORE):
-                text += "; check the receiver's address, disk and release"
+                text += "; unless that error names the cause, check this node's uplink and the route to the receiver"
             return [NodeProblem(NodeProblemCode.UPLOADS_FAILING, text)]
         if self._storage_error_duration_s >= STORAGE_ERROR_GRACE_S:
             text = f"storing or copying files keeps failing ({storage.last_error}); see the node's log"

@@ -222,7 +222,8 @@ class TunnelClient:
                 f"{url}/relay/answers/{request.id}",
                 content=frames,
                 headers={"content-type": "application/octet-stream"},
-                timeout=httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_S, write=WRITE_TIMEOUT_S),
+                # The voter replies only when the end of the response has left this node's buffers.
+                timeout=httpx.Timeout(WRITE_TIMEOUT_S, connect=CONNECT_S, pool=IDLE_TIMEOUT_S),
             )
         except (httpx.HTTPError, IncompleteResponse) as error:
             log.info("event=relay_answer_broke path=%s reason=%s", request.path, error)

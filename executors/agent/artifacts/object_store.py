@@ -180,6 +180,9 @@ class S3ObjectStore:
         # Uploads have no read timeout, because it would cover the whole time from the start of an upload to its
         # response.
         self._uploads = _create_s3_store(bucket, {"timeout": PART_TIMEOUT}, PART_RETRY)
+        #: The digests of the multipart uploads that have not succeeded. Their next attempt sends one part at a time, in
+        #: case concurrent parts have timed out on a slow link.
+        self._unfinished_uploads: set[str] = set()
 
     @asynccontextmanager
     async def open(self, digest: str, have: int) -> AsyncIterator[OffsetStream]:
@@ -216,13 +219,17 @@ class S3ObjectStore:
         import obstore
 
         with _AbortableUploadFile(source, record_position) as file, self._convert_obstore_errors():
-            part_bytes = max(PART_BYTES, -(-source.stat().st_size // MAX_PARTS))
+            size_bytes = source.stat().st_size
+            part_bytes = max(PART_BYTES, -(-size_bytes // MAX_PARTS))
+            concurrent_parts = 1 if digest in self._unfinished_uploads else CONCURRENT_PARTS
+            if size_bytes > part_bytes:
+                self._unfinished_uploads.add(digest)
             request = obstore.put_async(
                 self._uploads,
                 _build_artifact_object_key(digest),
                 await _limit_upload_rate(file, part_bytes, limiter),
                 chunk_size=part_bytes,
-                max_concurrency=CONCURRENT_PARTS,
+                max_concurrency=concurrent_parts,
             )
             upload = asyncio.ensure_future(request)
             try:
@@ -234,6 +241,7 @@ class S3ObjectStore:
                 upload.add_done_callback(lambda task: task.cancelled() or task.exception())
                 await asyncio.wait([upload], timeout=UPLOAD_ABORT_TIMEOUT_S)
                 raise
+        self._unfinished_uploads.discard(digest)
 
     async def put_metadata(self, record: ArtifactMetadata) -> None:
         """Store the metadata of a file, which marks the file as belonging to this cluster."""

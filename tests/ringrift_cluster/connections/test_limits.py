@@ -329,8 +329,9 @@ class TestSlowAndSilent:
 
     @pytest.mark.parametrize("connection", ["keep-alive", "close"])
     async def test_an_answer_that_nobody_reads_is_not_kept(
-        self, port: Port, replica: MemoryReplica, connection: str
+        self, port: Port, replica: MemoryReplica, connection: str, monkeypatch: pytest.MonkeyPatch
     ) -> None:
+        monkeypatch.setattr(module, "count_acknowledged_bytes", lambda _: 1)  # The kernel delays acknowledgements.
         replica.commit_commands(
             *(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500))
         )
@@ -342,6 +343,25 @@ class TestSlowAndSilent:
         port.advance(LIMITS.unread_s)
         assert not port.connections.refusals
         port.advance(1)
+        assert port.connections.refusals == {"unread": 1}
+
+    @pytest.mark.parametrize("has_tcp_statistics", [False, True])
+    async def test_a_download_that_advances_is_kept_although_its_buffer_stays_full(
+        self, port: Port, monkeypatch: pytest.MonkeyPatch, has_tcp_statistics: bool
+    ) -> None:
+        acknowledged_bytes = 0
+        monkeypatch.setattr(module, "count_acknowledged_bytes", lambda _: acknowledged_bytes)
+        await port.ask(GET + "\r\n")
+        (connection,) = port.connections.open
+        monkeypatch.setattr(connection.transport, "get_write_buffer_size", lambda: 1 << 20)
+        for _ in range(5):
+            if has_tcp_statistics:
+                acknowledged_bytes += 1
+            else:
+                connection.resume_writing()
+            port.advance(LIMITS.unread_s / 3)
+        assert not port.connections.refusals
+        port.advance(LIMITS.unread_s + 1)
         assert port.connections.refusals == {"unread": 1}
 
 

@@ -17,7 +17,7 @@ from executors.storage import batch_uploads
 from executors.storage.batches import fetch_small_files
 from executors.storage.download import OffsetStream
 from executors.storage.fetch import PROXIED_SOURCE, FetchFailed
-from executors.storage.upload import Uploader
+from executors.storage.upload import SEND_BYTES, Uploader
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import ReportInputTransfer
@@ -247,6 +247,6 @@ async def test_an_upload_outside_the_replication_plan_is_reported_and_not_repeat
     assign_job(site, digest)
     async with run_in_background(Uploader(hidden.transfers).send(hidden.blobs.path_for_digest(digest), copy)):
         await link.has_stalled.wait()
-        assert await collect_next_reports(hidden) == [(digest, "hidden", "s", 1 << 20)]
+        assert await collect_next_reports(hidden) == [(digest, "hidden", "s", SEND_BYTES)]
         await hidden.storage.replicator.queue.wait_until_idle()
         assert network.count_requests("PUT") == 1

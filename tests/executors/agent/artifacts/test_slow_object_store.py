@@ -241,3 +241,22 @@ def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
     bucket.objects["ringrift-cluster"] = b"c2"
     with pytest.raises(StoreMisconfigured, match=r"\bc2\b"):
         asyncio.run(ours.verify_owned_by_this_cluster())
+
+
+async def test_an_upload_whose_parts_time_out_together_is_retried_one_part_at_a_time(
+    bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from obstore.exceptions import GenericError
+
+    async def put_over_slow_link(*_: object, chunk_size: int, max_concurrency: int) -> None:
+        if max_concurrency > 1:
+            raise GenericError("timed out")
+
+    client = store(bucket, tmp_path)
+    await client.verify_owned_by_this_cluster()
+    monkeypatch.setattr(object_store, "PART_BYTES", 300_000)
+    monkeypatch.setattr("obstore.put_async", put_over_slow_link)
+    (tmp_path / "source").write_bytes(DATA)
+    with pytest.raises(StoreError):
+        await client.put(DIGEST, tmp_path / "source")
+    await client.put(DIGEST, tmp_path / "source")

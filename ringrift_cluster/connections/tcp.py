@@ -1,0 +1,47 @@
+"""TCP options and statistics for slow and distant links. Each is optional, because kernels and sandboxes differ."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import struct
+import sys
+
+import httpx
+
+#: The kernel otherwise buffers megabytes. A slow upload then appears to stand still, and times out while they drain.
+MAX_UNSENT_BYTES = 128 * 1024
+#: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
+_BYTES_ACKED = struct.Struct("=120xQ")
+
+
+def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTransport:
+    """Return the connection pool for a node's requests to other nodes."""
+    limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
+    wanted_options = {"TCP_NOTSENT_LOWAT": struct.pack("i", MAX_UNSENT_BYTES)}
+    # httpx fails a connection if the kernel rejects one of its options.
+    with socket.socket() as probe:
+        options = [
+            (socket.IPPROTO_TCP, getattr(socket, name), value)
+            for name, value in wanted_options.items()
+            if _try_set_option(probe, name, value)
+        ]
+    return httpx.AsyncHTTPTransport(verify=verify, trust_env=False, limits=limits, socket_options=options)
+
+
+def _try_set_option(tcp_socket: socket.socket, name: str, value: bytes) -> bool:
+    try:
+        tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    except (AttributeError, OSError):
+        return False
+    return True
+
+
+def count_acknowledged_bytes(tcp_socket: socket.socket | None) -> int:
+    """Return the number of bytes that the other end has received, or 0 if the system does not report that number."""
+    if sys.platform == "linux" and tcp_socket is not None:
+        with contextlib.suppress(OSError, struct.error):
+            statistics = tcp_socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.size)
+            return int(_BYTES_ACKED.unpack(statistics)[0])
+    return 0
