@@ -23,6 +23,7 @@ from ipaddress import IPv6Address, ip_address
 from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.connections.limits import build_raw_rejection_response
+from ringrift_cluster.connections.tcp import select_congestion_control
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
@@ -216,6 +217,7 @@ class HttpListener:
         `refusals` counts `tls` (failed handshakes) and `too_many_handshakes`. If `allow_plaintext` is true, unencrypted
         connections are also accepted.
         """
+        select_congestion_control(listener)
         self._listener = listener
         self._tls = tls
         self._protocol = protocol

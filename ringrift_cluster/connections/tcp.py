@@ -10,6 +10,8 @@ import sys
 
 import httpx
 
+#: CUBIC, the usual default, takes every lost packet for congestion, and uses a fraction of a long, lossy link.
+CONGESTION_CONTROL = b"bbr"
 #: The kernel otherwise buffers megabytes. A slow upload then appears to stand still, and times out while they drain.
 MAX_UNSENT_BYTES = 128 * 1024
 #: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
@@ -19,7 +21,7 @@ _BYTES_ACKED = struct.Struct("=120xQ")
 def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTransport:
     """Return the connection pool for a node's requests to other nodes."""
     limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
-    wanted_options = {"TCP_NOTSENT_LOWAT": struct.pack("i", MAX_UNSENT_BYTES)}
+    wanted_options = {"TCP_CONGESTION": CONGESTION_CONTROL, "TCP_NOTSENT_LOWAT": struct.pack("i", MAX_UNSENT_BYTES)}
     # httpx fails a connection if the kernel rejects one of its options.
     with socket.socket() as probe:
         options = [
@@ -28,6 +30,11 @@ def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTrans
             if _try_set_option(probe, name, value)
         ]
     return httpx.AsyncHTTPTransport(verify=verify, trust_env=False, limits=limits, socket_options=options)
+
+
+def select_congestion_control(tcp_socket: socket.socket) -> None:
+    """Select BBR if the kernel permits it. Accepted connections inherit the choice of their listening socket."""
+    _try_set_option(tcp_socket, "TCP_CONGESTION", CONGESTION_CONTROL)
 
 
 def _try_set_option(tcp_socket: socket.socket, name: str, value: bytes) -> bool:

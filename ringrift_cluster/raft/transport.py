@@ -23,6 +23,7 @@ from ringrift_cluster.connections.listener import (
     accept_connections,
     create_server_transport,
 )
+from ringrift_cluster.connections.tcp import select_congestion_control
 from ringrift_cluster.protocol.voters import split_address
 from ringrift_cluster.raft.errors import PortTaken
 from ringrift_cluster.raft.handshake import (
@@ -384,6 +385,7 @@ class VoterTransport:
         try:
             raw_socket = writer.get_extra_info("socket")
             raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            select_congestion_control(raw_socket)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 peer, macs = await self._handshake.perform_handshake(handshake_reader, writer, dialed, pending)
             link = PeerConnection(writer, loop.time(), macs)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import sys
 
@@ -9,8 +10,11 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.connections import tcp
+from ringrift_cluster.connections.limits import ConnectionTracker
 from tests.ringrift_cluster.connections.test_limits import LIMITS, serving
+from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads the socket options of Linux")
 
@@ -23,7 +27,7 @@ async def test_the_kernel_buffers_little_of_a_request_and_reports_its_progress(s
         assert 5_000 < tcp.count_acknowledged_bytes(connection) < 6_000
 
 
-@pytest.mark.parametrize("option", ["TCP_NOTSENT_LOWAT"])
+@pytest.mark.parametrize("option", ["TCP_CONGESTION", "TCP_NOTSENT_LOWAT"])
 @pytest.mark.parametrize("is_defined", [False, True])
 async def test_requests_work_without_an_option(
     services: Services, monkeypatch: pytest.MonkeyPatch, option: str, is_defined: bool
@@ -34,3 +38,29 @@ async def test_requests_work_without_an_option(
         monkeypatch.delattr(socket, option)
     async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
         assert (await http.get(f"http://127.0.0.1:{port.number}/ready")).is_success
+
+
+def read_congestion_control(connection: socket.socket) -> bytes:
+    return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).rstrip(b"\0")
+
+
+@pytest.mark.parametrize("is_permitted", [False, True])
+async def test_both_ends_use_the_preferred_congestion_control_or_the_default(
+    services: Services, monkeypatch: pytest.MonkeyPatch, is_permitted: bool
+) -> None:
+    # Every kernel permits Reno, whereas BBR may be missing or already the default.
+    monkeypatch.setattr(tcp, "CONGESTION_CONTROL", b"reno" if is_permitted else b"missing")
+    tracker = ConnectionTracker()
+    server = create_http_server(services, tracker, None)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        expected = b"reno" if is_permitted else read_congestion_control(listener)
+        server_task = asyncio.create_task(server.serve([listener]))
+        try:
+            await wait_until_async(lambda: server.started)
+            async with httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
+                response = await http.get(f"http://127.0.0.1:{listener.getsockname()[1]}/ready")
+                ends = response.extensions["network_stream"], next(iter(tracker.open)).transport
+                assert {read_congestion_control(end.get_extra_info("socket")) for end in ends} == {expected}
+        finally:
+            server.should_exit = True
+            await server_task
