@@ -23,7 +23,7 @@ from tests.system.unattended.observer import Observer
 from tests.system.unattended.record import Record
 from tests.system.unattended.workstation import Workstation
 
-PREVIOUS_RELEASE = "eaeebef"
+PREVIOUS_RELEASE = "81eda71"
 FAULT_INTERVAL_S = 300
 #: The time for which the complete fleet runs before the first fault.
 FIRST_FAULT_DELAY_S = 60

@@ -91,10 +91,6 @@ class Workstation:
 
         wait_until(is_upgraded, "the new release", TIMEOUT_S, interval_s=POLL_INTERVAL_S)
         self.run_command(f"ringrift-node cluster feature-level {SUPPORTED_FEATURE_LEVEL}")
-        # The required actions of the changelog.
-        self.run_command(f"ringrift-node configs set {STARTER} replace_jobs=true")
-        self.run_command("ringrift-node settings change artifacts copies.games=2")
-        self.run_command("ringrift-node settings change retention pipeline_items=100000")
         self.run_command("ringrift-node status")
 
     def create_fleet(self, voters: Sequence[Machine], workers: Sequence[Machine]) -> None:

@@ -25,3 +25,20 @@ run_program() {
 }
 
 is_stopped() { ! (: < "/dev/tcp/127.0.0.1/${1##*:}") 2> /dev/null; }
+
+# Compress standard input. The program `zstd` may not be installed.
+compress_zstd() {
+    python -c 'import importlib, sys
+zstd = importlib.import_module("compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd")
+sys.stdout.buffer.write(zstd.compress(sys.stdin.buffer.read()))'
+}
+
+# Run `train`, and press Ctrl-C when it shows the progress: train_and_interrupt ARGUMENTS
+train_and_interrupt() {
+    rm -f ~/train.log
+    # Without job control, a background command ignores SIGINT.
+    set -m
+    python -m ringrift_cluster train "$@" > ~/train.log 2>&1 &
+    retry grep -qs Ctrl-C ~/train.log
+    kill -INT $! && wait $! || { cat ~/train.log >&2; return 1; }
+}
