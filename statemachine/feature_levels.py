@@ -373,3 +373,5 @@ GANG_EXCUSES = 7
 # Level 8
 #: A voter that has a file uploads it to the bucket, in preference to a worker. All nodes must choose the same uploader.
 VOTER_BUCKET_UPLOADS = 8
+#: Every node checks the intended receiver of a chunk, so a small output is uploaded without a preceding request.
+SINGLE_REQUEST_UPLOADS = 8

@@ -86,18 +86,23 @@ class Uploader:
         staged: bool = False,
         wait_for_fetch: bool = True,
         leave_to_target: bool = False,
+        is_new: bool = False,
     ) -> UploadOutcome:
         """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
         `staged` means that the cluster will list the file only later. With `wait_for_fetch`, the upload pauses while
         the target's own download of the file is ahead. With `leave_to_target`, nothing is sent to a target that will
-        fetch the file itself. Raises UploadFailed and OSError.
+        fetch the file itself. `is_new` means that the target has no part of the file, and checks `TARGET_HEADER` in
+        each chunk, so a small file needs only one request. Raises UploadFailed and OSError.
         """
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         try:
             with self._transfers.active_uploads.track_upload(copy.digest, copy.target) as upload:
                 async with self._transfers.node_watch.abort_if_lost(copy.target):
-                    progress = await self._read_progress(url, {TARGET_HEADER: copy.target})
+                    if is_new and copy.size_bytes <= CHUNK_BYTES:
+                        progress = UploadProgress(0, False)
+                    else:
+                        progress = await self._read_progress(url, copy.target)
                     if leave_to_target and progress.will_fetch:
                         return UploadOutcome.LEFT_TO_TARGET
                     query = "?staged=true" if staged else ""
@@ -142,7 +147,7 @@ class Uploader:
             while wait_for_fetch and progress.fetched_bytes > progress.received_bytes:
                 upload.done_bytes = progress.fetched_bytes
                 await asyncio.sleep(FETCH_POLL_S)  # The target does not announce the end of its download.
-                progress = await self._read_progress(url)
+                progress = await self._read_progress(url, copy.target)
                 if progress.stored:
                     return UploadOutcome.PRESENT
             if self._before_chunk is not None:
@@ -151,7 +156,7 @@ class Uploader:
             chunk = cursor.plan_next_chunk()
             response = await self._put_chunk_or_pause(path, url + query, chunk, upload, cursor)
             if response is None:
-                progress = await self._read_progress(url)
+                progress = await self._read_progress(url, copy.target)
                 continue
             progress = self._decode_upload_progress(response, url)
             if progress.stored:
@@ -181,11 +186,16 @@ class Uploader:
         await asyncio.sleep(pause_s)
         return None
 
-    async def _read_progress(self, url: str, headers: dict[str, str] | None = None) -> UploadProgress:
-        return self._decode_upload_progress(await self._transfers.http.get(f"{url}/upload", headers=headers), url)
+    async def _read_progress(self, url: str, target: str) -> UploadProgress:
+        response = await self._transfers.http.get(f"{url}/upload", headers={TARGET_HEADER: target})
+        return self._decode_upload_progress(response, url)
 
     async def _put_chunk(self, path: Path, url: str, chunk: Chunk, upload: ActiveUpload) -> httpx.Response:
-        headers = {"Content-Range": chunk.content_range, "Content-Length": str(chunk.end - chunk.start)}
+        headers = {
+            "Content-Range": chunk.content_range,
+            "Content-Length": str(chunk.end - chunk.start),
+            TARGET_HEADER: upload.target,
+        }
         # httpx keeps each request in a reference cycle, so a body of bytes would stay in memory until a full garbage
         # collection.
         async with contextlib.aclosing(self._read_range(path, chunk.start, chunk.end, upload)) as body:

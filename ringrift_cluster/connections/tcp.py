@@ -14,13 +14,16 @@ import httpx
 CONGESTION_CONTROL = b"bbr"
 #: The kernel otherwise buffers megabytes. A slow upload then appears to stand still, and times out while they drain.
 MAX_UNSENT_BYTES = 128 * 1024
+#: An idle connection outlasts the interval between heartbeats, because a new one costs two round trips. The value is
+#: below `ConnectionLimits.idle_s`, so that the server does not close a connection while a request is on its way.
+KEEPALIVE_S = 50.0
 #: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
 _BYTES_ACKED = struct.Struct("=120xQ")
 
 
 def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTransport:
     """Return the connection pool for a node's requests to other nodes."""
-    limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
+    limits = httpx.Limits(max_connections=256, max_keepalive_connections=64, keepalive_expiry=KEEPALIVE_S)
     wanted_options = {"TCP_CONGESTION": CONGESTION_CONTROL, "TCP_NOTSENT_LOWAT": struct.pack("i", MAX_UNSENT_BYTES)}
     # httpx fails a connection if the kernel rejects one of its options.
     with socket.socket() as probe:

@@ -30,10 +30,12 @@ async def upload_to_durable_node(store: NodeStore, replica: ReplicaClient, diges
     raise UploadFailed(f"no storage node or voter accepted the upload: {'; '.join(errors) or 'none is alive'}")
 
 
-async def push_file_to_node(store: NodeStore, digest: str, target: str, address: str, *, staged: bool = False) -> None:
-    """Upload a pinned file. `staged` means that the cluster does not list it yet. Raises UploadFailed and OSError."""
+async def push_file_to_node(
+    store: NodeStore, digest: str, target: str, address: str, *, staged: bool = False, is_new: bool = False
+) -> None:
+    """Upload a pinned file. `Uploader.send` describes the options. Raises UploadFailed and OSError."""
     path = store.blobs.path_for_digest(digest)
     size_bytes = (await store.run_in_disk_pool(path.stat)).st_size
     copy = PlannedCopy(digest, size_bytes, "", target, address, sources=())
     # This machine can disappear at any time, and the target's own download may have a low bandwidth limit.
-    await Uploader(store.transfers).send(path, copy, staged=staged, wait_for_fetch=False)
+    await Uploader(store.transfers).send(path, copy, staged=staged, wait_for_fetch=False, is_new=is_new)

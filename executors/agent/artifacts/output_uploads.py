@@ -23,7 +23,7 @@ from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
-from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.feature_levels import OUTPUT_UPLOADS, SINGLE_REQUEST_UPLOADS
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE
@@ -215,7 +215,8 @@ class OutputUploader:
 
     async def _send_file(self, output: Output, target: UploadTarget) -> None:
         if not target.name.startswith(STORE):
-            await push_file_to_node(self._store, output.digest, target.name, target.address, staged=True)
+            is_new = not self._failure_counts and self._replica.feature_level >= SINGLE_REQUEST_UPLOADS
+            await push_file_to_node(self._store, output.digest, target.name, target.address, staged=True, is_new=is_new)
             return
         cluster_id = self._replica.status().cluster_id
         record = await self._replica.read(partial(build_metadata_of_output, cluster_id, self._job, output))

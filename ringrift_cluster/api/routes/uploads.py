@@ -84,13 +84,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
 
     A request with the header `Ringrift-Target: NODE` is rejected by every other node.
     """
-    target, own_node_id = call.header(TARGET_HEADER.encode()), call.services.replica.status().node_id
-    if target not in ("", own_node_id):
-        raise Problem(
-            Code.CONFLICT,
-            f"this address leads to node {own_node_id}, not to {target[:128]}; give that node a `bind` and `advertise` "
-            "address that other nodes can reach",
-        )
+    _check_intended_receiver(call)
     files = call.services.files
     will_fetch = files.will_fetch(validate_digest(digest))
     if not _is_registered_artifact(call.services, digest):
@@ -112,7 +106,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     "/artifacts/{digest}",
     status_code=201,
     dependencies=[NODE],
-    responses={202: {}, **declare_error_codes("digest_mismatch", "no_room", "out_of_step")},
+    responses={202: {}, **declare_error_codes("digest_mismatch", "no_room", "out_of_step", Code.CONFLICT)},
     openapi_extra=declare_binary_body("application/octet-stream"),
 )
 async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
@@ -125,10 +119,16 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
     body to request verification. Bytes that the node already has are skipped, so a chunk may be repeated. Partial
     uploads from different clients are stored separately.
+
+    A request with the header `Ringrift-Target: NODE` is rejected by every other node.
     """
     validate_digest(digest)
     services = call.services
+    _check_intended_receiver(call)
     await _validate_upload_query(call, digest, query)
+    if query.staged:
+        # This removes a corrupt copy, which the upload then replaces.
+        await asyncio.to_thread(services.files.blobs.keep_file_if_already_stored, digest)
     if services.files.blobs.path(digest) is None:
         if _parse_content_range(call) and not (query.kind or query.staged or _is_registered_artifact(services, digest)):
             # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
@@ -168,6 +168,16 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     services.files.blobs.mark_as_listed([digest])
     is_new = not isinstance(command, AddHolder) and bool(outcome.result)
     return Stored(digest, size, is_new, outcome.index)
+
+
+def _check_intended_receiver(call: RequestContext) -> None:
+    target, own_node_id = call.header(TARGET_HEADER.encode()), call.services.replica.status().node_id
+    if target not in ("", own_node_id):
+        raise Problem(
+            Code.CONFLICT,
+            f"this address leads to node {own_node_id}, not to {target[:128]}; give that node a `bind` and `advertise` "
+            "address that other nodes can reach",
+        )
 
 
 async def _validate_upload_query(call: RequestContext, digest: str, query: UploadQuery) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -13,6 +14,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.connections import tcp
 from ringrift_cluster.connections.limits import ConnectionTracker
+from statemachine.settings import Timing
 from tests.ringrift_cluster.connections.test_limits import LIMITS, serving
 from tests.support.waiting import wait_until_async
 
@@ -64,3 +66,17 @@ async def test_both_ends_use_the_preferred_congestion_control_or_the_default(
         finally:
             server.should_exit = True
             await server_task
+
+
+@pytest.mark.parametrize(
+    ("idle_s", "is_reused"), [(2 * Timing().heartbeat_ms / 1000, True), (LIMITS.idle_s - 5, False)]
+)
+async def test_a_connection_outlasts_heartbeats_and_expires_before_the_server_closes_it(
+    services: Services, monkeypatch: pytest.MonkeyPatch, idle_s: float, is_reused: bool
+) -> None:
+    async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
+        monkeypatch.setattr("httpcore._async.http11.time", SimpleNamespace(monotonic=lambda: port.now))
+        first = await http.get(f"http://127.0.0.1:{port.number}/ready")
+        port.advance(idle_s)
+        second = await http.get(first.url)
+        assert (first.extensions["network_stream"] is second.extensions["network_stream"]) == is_reused

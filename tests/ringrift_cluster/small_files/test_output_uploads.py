@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from executors.agent.artifacts import output_uploads
+from executors.agent.artifacts.durable_copies import push_file_to_node
 from executors.agent.artifacts.output_uploads import FETCH_SILENCE_S, PERMANENT_WAIT_S, OutputUploader
 from executors.agent.artifacts.upload_history import SLOW_ATTEMPT_S
 from executors.backoff import Backoff
@@ -266,3 +267,17 @@ async def test_a_replaced_job_uploads_only_while_its_result_can_count(site: Stor
         site.cluster.apply_commands(CancelWork(ended.job.work))
     await ended.uploading
     assert bool(voter.blobs.digests()) != has_lost
+
+
+async def test_a_small_output_takes_one_request(site: StorageSite, network: InProcessNetwork) -> None:
+    site.node("voter", role="voter")
+    assert await EndedJob(site.node("worker"), ("model",)).complete() == [("voter",)]
+    assert len(network.requests) == 1
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_an_upload_that_leads_back_to_its_sender_is_no_copy(site: StorageSite, is_new: bool) -> None:
+    worker = site.node("worker")
+    digest = worker.blobs.add(b"games")
+    with pytest.raises(UploadFailed):
+        await push_file_to_node(worker.store, digest, "voter", f"{site.url}/worker", staged=True, is_new=is_new)
