@@ -70,6 +70,9 @@ test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real proc
 test-recovery: $(STAMP) ## measure the recovery from lost, frozen and cut-off machines with the default timeouts; needs root (ARGS="leader-frozen")
 	$(ISOLATED) tests.system.recovery $(ARGS)
 
+test-real-fleet: $(STAMP) ## train on 50 workers behind NAT for 25 minutes, and show where their time goes; needs root (SCENARIO=short ARGS="--minutes 5")
+	$(ISOLATED) tests.system.real_fleet $(SCENARIO) --seed $(SEED) $(ARGS)
+
 test-unattended: $(STAMP) ## upgrade a local run, grow it to six machines, and train for 90 minutes while machines fail; needs root (SEED=1 ARGS="--minutes 30")
 	$(ISOLATED) tests.system.unattended --seed $(SEED) $(ARGS)
 

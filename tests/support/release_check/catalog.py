@@ -111,7 +111,11 @@ def build_release_plan(commit: str) -> Plan:
         define_check("docs", require_programs("npm")),
         define_check("test-python-versions", require_programs("micromamba")),
     )
-    return Plan([Check("ci", ("bash", ".ci/run", "--without-seeds"), (require_root,))], [computation, processes])
+    alone = (
+        Check("ci", ("bash", ".ci/run", "--without-seeds"), (require_root,)),
+        define_check("test-real-fleet", network.find_missing_for_wide_area, ARGS="--minutes=10"),
+    )
+    return Plan(alone, [computation, processes])
 
 
 #: The checks that run only when their code or their pinned software changes.

@@ -25,7 +25,7 @@ from tests.support.release_check.catalog import (
 
 RULE = re.compile(r"^([a-z][a-z0-9_-]*):(?!=).*\n((?:\t.*\n)*)", re.MULTILINE)
 RECIPES = dict(RULE.findall("".join(file.read_text() for file in MAKEFILES).replace("\\\n", " ")))
-RELEASE_TARGETS = [check.name for lane in build_release_plan("0" * 40).lanes for check in lane]
+RELEASE_TARGETS = [check.name for check in build_release_plan("0" * 40).checks if check.command[0] == "make"]
 MARKER = re.compile(r"\bmark\.long\(([^)]*)\)")
 
 

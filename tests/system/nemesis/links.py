@@ -15,18 +15,20 @@ class Rule:
     """The faults on one link. `loss` is the fraction of frames dropped (1 cuts the link). Delays may reorder frames.
 
     `shut` blocks new connections in this direction, as NAT does. Connections opened from the other side still work.
+    With `keeps_order`, jitter does not reorder frames, as on a healthy route.
     """
 
     loss: float = 0.0
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
     shut: bool = False
+    keeps_order: bool = False
 
     def over(self, other: Rule) -> Rule:
         """Combine this rule with another rule."""
         loss = 1 - (1 - self.loss) * (1 - other.loss)
         delay_ms, jitter_ms = self.delay_ms + other.delay_ms, self.jitter_ms + other.jitter_ms
-        return Rule(loss, delay_ms, jitter_ms, self.shut or other.shut)
+        return Rule(loss, delay_ms, jitter_ms, self.shut or other.shut, self.keeps_order or other.keeps_order)
 
 
 CUT = Rule(loss=1.0)

@@ -28,6 +28,14 @@ SUBNET = "10.203.0"
 CLIENTS = "clients"
 CLONE_NEWNET = 0x40000000
 ROOT = Path(__file__).resolve().parents[3]
+#: The addresses of a NAT router and of its host. Every such host has the same address, like a container.
+ROUTER_ADDRESS, PRIVATE_ADDRESS = "10.204.0.1", "10.204.0.2"
+NAT_RULES = """
+table ip router {
+    chain outgoing { type nat hook postrouting priority srcnat; oifname eth0 masquerade; }
+    chain incoming { type filter hook input priority filter; policy drop; }
+}
+"""
 
 
 def missing() -> str:
@@ -46,6 +54,12 @@ def missing() -> str:
         return f"pairs of interfaces cannot be made here ({tried.stderr.strip()})" if tried.returncode else ""
     finally:
         _run("ip", "netns", "del", probe)
+
+
+def find_missing_for_wide_area() -> str:
+    """Like `missing`, for a network with NAT and limited bandwidth."""
+    tools = [tool for tool in ("nft", "tc") if shutil.which(tool) is None]
+    return missing() or (f"the command {tools[0]} is missing (Debian packages nftables, iproute2)" if tools else "")
 
 
 def sweep() -> None:
@@ -82,13 +96,19 @@ def _run(*command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=check)
 
 
+def _run_ip_commands(namespace: str, *lines: str) -> None:
+    subprocess.run(["ip", "-n", namespace, "-batch", "-"], input="\n".join(lines).encode(), check=True)
+
+
 class Network:
     """A context manager for the network of one scenario.
 
     The thread that enters the context moves permanently into the clients' namespace, as does anything it starts later.
+    Each host in `behind_nat` gets its own router, which has the host's address and drops incoming connections.
     """
 
-    def __init__(self, names: Sequence[str], seed: int) -> None:
+    def __init__(self, names: Sequence[str], seed: int, behind_nat: Sequence[str] = ()) -> None:
+        self._routers = {name: f"{name}-router" for name in behind_nat}
         self._numbers = {name: n for n, name in enumerate([CLIENTS, *names], 1)}
         self._seed = seed
         self._layers: dict[int, Rules] = {}
@@ -105,6 +125,18 @@ class Network:
     def list_processes(self, name: str) -> list[int]:
         """Return the IDs of the processes in a node's namespace, which include its jobs."""
         return [int(pid) for pid in _run("ip", "netns", "pids", _namespace(name)).stdout.split()]
+
+    def limit_bandwidth(self, name: str, up_mbit: float, down_mbit: float, buffer_ms: int) -> None:
+        """Set the bandwidth of a host's link, which all of its connections share."""
+        ends = ((self._routers.get(name, name), "eth0", up_mbit), ("switch", f"p-{name}", down_mbit))
+        for host, interface, mbit in ends:
+            burst_bytes = max(round(mbit * 125), 3_100)  # One millisecond, or two frames.
+            limits = ("rate", f"{mbit}mbit", "burst", str(burst_bytes), "latency", f"{buffer_ms}ms")
+            _run("tc", "-n", _namespace(host), "qdisc", "replace", "dev", interface, "root", "tbf", *limits)
+
+    def set_ipv4_option(self, name: str, option: str, value: str) -> None:
+        """Change a sysctl in one host's namespace."""
+        _run(*self.launcher(name), "sh", "-c", f"echo {value} > /proc/sys/net/ipv4/{option}")
 
     def __enter__(self) -> Self:
         try:
@@ -144,10 +176,10 @@ class Network:
 
     def _wire(self) -> None:
         middle = _namespace("switch")
-        for name in ("switch", *self._numbers):
+        for name in ("switch", *self._numbers, *self._routers.values()):
             _run("ip", "netns", "add", _namespace(name))
         for name in self._numbers:
-            own = _namespace(name)
+            own = _namespace(self._routers.get(name, name))
             _run("ip", "-n", middle, "link", "add", f"p-{name}", "type", "veth", "peer", "name", "eth0", "netns", own)
             _run("ip", "-n", middle, "link", "set", f"p-{name}", "up")
             lines = [
@@ -163,7 +195,9 @@ class Network:
                     if o != name
                 ),
             ]
-            subprocess.run(["ip", "-n", own, "-batch", "-"], input="\n".join(lines).encode(), check=True)
+            _run_ip_commands(own, *lines)
+        for name, router in self._routers.items():
+            self._connect_to_router(name, router)
         ports = [f"{name}=p-{name}={self._mac(name)}" for name in self._numbers]
         command = [
             *self.launcher("switch"),
@@ -181,6 +215,23 @@ class Network:
             raise RuntimeError("the switch does not start")
         enter(NETNS / _namespace(CLIENTS))
 
+    def _connect_to_router(self, name: str, router: str) -> None:
+        _run_ip_commands(
+            _namespace(router),
+            f"link add lan type veth peer name eth0 netns {_namespace(name)}",
+            f"address add {ROUTER_ADDRESS}/24 dev lan",
+            "link set lan up",
+        )
+        _run_ip_commands(
+            _namespace(name),
+            "link set lo up",
+            f"address add {PRIVATE_ADDRESS}/24 dev eth0",
+            "link set eth0 up",
+            f"route add {SUBNET}.0/24 via {ROUTER_ADDRESS}",
+        )
+        self.set_ipv4_option(router, "ip_forward", "1")
+        _run(*self.launcher(router), "nft", NAT_RULES)
+
     def _mac(self, name: str) -> str:
         return f"02:00:00:00:cb:{self._numbers[name]:02x}"
 
@@ -191,7 +242,7 @@ class Network:
             self._switch.wait(10)
             assert self._switch.stdout is not None
             self._switch.stdout.close()
-        for name in ("switch", *self._numbers):
+        for name in ("switch", *self._numbers, *self._routers.values()):
             _remove(_namespace(name))
 
 

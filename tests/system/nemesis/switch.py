@@ -21,6 +21,7 @@ import time
 from tests.system.nemesis.links import Link, Rule, begins_connection, decode
 
 SOL_PACKET, PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING = 263, 15, 23
+SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 ETH_P_ALL = 3
 #: Size of struct virtio_net_hdr, which describes segmentation and checksum offload and is forwarded with the frame.
 VNET_BYTES = 10
@@ -33,7 +34,9 @@ def port(interface: str) -> socket.socket:
     plug = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     plug.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     plug.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
-    plug.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
+    plug.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 22)
+    # Frames that wait for a link's bandwidth count towards the send buffer.
+    plug.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, 1 << 22)
     plug.bind((interface, 0))
     plug.setblocking(False)
     return plug
@@ -47,6 +50,7 @@ class Switch:
         self._rules: dict[Link, Rule] = {}
         self._waiting: list[tuple[float, int, socket.socket, bytes]] = []
         self._order = itertools.count()
+        self._last_due_s: dict[Link, float] = {}
 
     def run(self) -> None:
         poll = select.epoll()
@@ -92,14 +96,17 @@ class Switch:
             elif rule.shut and begins_connection(frame[VNET_BYTES:]):
                 continue
             elif self._rng.random() >= rule.loss:
-                self._later(rule, out, frame)
+                self._later((source, target), rule, out, frame)
 
-    def _later(self, rule: Rule, out: socket.socket, frame: bytes) -> None:
+    def _later(self, link: Link, rule: Rule, out: socket.socket, frame: bytes) -> None:
         wait_s = max(rule.delay_ms + self._rng.uniform(-rule.jitter_ms, rule.jitter_ms), 0.0) / 1000
         if wait_s == 0.0:
             _send(out, frame)
         elif len(self._waiting) < MAX_WAITING:
-            heapq.heappush(self._waiting, (time.monotonic() + wait_s, next(self._order), out, frame))
+            due_s = time.monotonic() + wait_s
+            if rule.keeps_order:
+                due_s = self._last_due_s[link] = max(due_s, self._last_due_s.get(link, 0.0))
+            heapq.heappush(self._waiting, (due_s, next(self._order), out, frame))
 
 
 def _send(plug: socket.socket, frame: bytes) -> None:

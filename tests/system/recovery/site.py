@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.support.node_commands import cli
@@ -41,6 +42,32 @@ class RecoveryCluster(NemesisCluster):
             if node.role == "follower" and self.has_ephemeral_followers:
                 node.flags += ("--ephemeral",)
 
+    def run_cli(self, node: NodeProcess, *words: str) -> str:
+        """Run a command against a node. Nodes that start later do not inherit the command's credentials."""
+        ca_file = str(self.folder / "ca.crt")
+        with mock.patch.dict(
+            os.environ, RINGRIFT_API=node.url, RINGRIFT_AUTH_TOKEN=node.token, RINGRIFT_TLS_CA=ca_file
+        ):
+            return cli(*words)
+
+    def signal_machine(self, node: NodeProcess, number: signal.Signals) -> None:
+        """Send a signal to a node and its jobs."""
+        assert self.network is not None
+        self.signal(node, number)
+        signalled: set[int] = set()
+        while pids := set(self.network.list_processes(node.name)) - signalled:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+            signalled |= pids
+
+    def destroy_machine(self, node: NodeProcess) -> None:
+        # The processes are stopped first, so that none of them can report the end of another.
+        self.signal_machine(node, signal.SIGSTOP)
+        self.signal_machine(node, signal.SIGKILL)
+        node.kill()
+        shutil.rmtree(node.folder)
+
 
 class Site:
     def __init__(self, cluster: RecoveryCluster, network: Network, role: str) -> None:
@@ -64,10 +91,7 @@ class Site:
             self.run_cli("cluster", "leader", "--transfer", "--to", leader.name)
 
     def run_cli(self, *words: str) -> str:
-        os.environ["RINGRIFT_API"] = self.survivors[0].url
-        os.environ["RINGRIFT_AUTH_TOKEN"] = self.survivors[0].token
-        os.environ["RINGRIFT_TLS_CA"] = str(self.cluster.folder / "ca.crt")
-        return cli(*words)
+        return self.cluster.run_cli(self.survivors[0], *words)
 
     def submit_command(self, stage: str, item: str, *options: str) -> None:
         """Run a sleeping program as a user's command."""
@@ -83,23 +107,12 @@ class Site:
             with self._network.rules(between([self.victim.name], self.cluster.nodes)):
                 yield
             return
-        # The processes are stopped first, so that none of them can report the end of another.
-        self._signal_machine(self.victim, signal.SIGSTOP)
         if fault == "destroyed":
-            self._signal_machine(self.victim, signal.SIGKILL)
-            self.victim.kill()
-            shutil.rmtree(self.victim.folder)
+            self.cluster.destroy_machine(self.victim)
+        else:
+            self.cluster.signal_machine(self.victim, signal.SIGSTOP)
         yield
-        self._signal_machine(self.victim, signal.SIGCONT)
-
-    def _signal_machine(self, node: NodeProcess, number: signal.Signals) -> None:
-        self.cluster.signal(node, number)
-        signalled: set[int] = set()
-        while pids := set(self._network.list_processes(node.name)) - signalled:
-            for pid in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, number)
-            signalled |= pids
+        self.cluster.signal_machine(self.victim, signal.SIGCONT)
 
 
 @contextlib.contextmanager

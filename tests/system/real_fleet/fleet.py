@@ -1,0 +1,152 @@
+"""Starts and destroys the machines of a fleet with TLS, tokens and the default settings."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import httpx
+
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from tests.support import s3
+from tests.support.node_processes import NodeProcess
+from tests.support.waiting import wait_until
+from tests.system.nemesis.cluster import Hosts
+from tests.system.nemesis.credentials import Credentials
+from tests.system.nemesis.links import between
+from tests.system.nemesis.network import Network, mounted, unmount
+from tests.system.real_fleet.record import Rental
+from tests.system.real_fleet.wide_area import SCALE, open_wide_area
+from tests.system.recovery.site import SETUP_S, RecoveryCluster
+
+BUCKET, BUCKET_PORT = "bucket", 9000
+#: The data directories are in memory, because fifty machines would otherwise wait for one disk.
+DISK_BYTES = 200 << 30
+#: More simultaneous starts would take so much of the shared cores that the voters time out.
+STARTS_AT_ONCE = 10
+
+
+class RentedWorker(NodeProcess):
+    """A node that learns everything about its cluster from the join value in its environment."""
+
+    def command(self) -> list[str]:
+        options = ("--node-id", self.name, "--data-dir", str(self.folder), "--cpu-slots", str(self.cpu_slots))
+        return [*self.launcher, sys.executable, "-m", "ringrift_cluster", "serve", *options, *self.flags]
+
+
+class Fleet:
+    def __init__(
+        self, cluster: RecoveryCluster, network: Network, worker_names: Sequence[str], cleanup: contextlib.ExitStack
+    ) -> None:
+        self.cluster = cluster
+        self.network = network
+        self.rentals: dict[str, Rental] = {}
+        self.programs_log = cluster.folder / "programs.log"
+        self.programs_log.touch()
+        self._unused_names = iter(worker_names)
+        self._cleanup = cleanup
+        assignments = self.run_cli("nodes", "join-command", "--env").splitlines()
+        self._join_variables = dict(line.split("=", 1) for line in assignments)
+
+    @property
+    def voter(self) -> NodeProcess:
+        return next(node for node in self.cluster.voter_nodes if node.alive)
+
+    def run_cli(self, *words: str) -> str:
+        return self.cluster.run_cli(self.voter, *words)
+
+    def list_workers(self) -> list[str]:
+        return [name for name, rental in self.rentals.items() if rental.destroyed_s is None]
+
+    def start_worker(self) -> str:
+        """Start a worker with one slot on a new machine, and return its name without waiting for it."""
+        name, cluster = next(self._unused_names), self.cluster
+        cluster.nodes[name] = worker = RentedWorker(
+            name,
+            cluster="",
+            port=0,
+            folder=cluster.folder / name,
+            role="follower",
+            cpu_slots=1,
+            flags=cluster.hosts.flags,
+            launcher=self.network.launcher(name),
+            environment={"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log), **self._join_variables},
+            log_file=cluster.folder / f"{name}.log",
+        )
+        self.rentals[name] = Rental(time.time())
+        worker.start()
+        return name
+
+    def join_workers(self, count: int) -> None:
+        for started_count in range(0, count, STARTS_AT_ONCE):
+            for _ in range(min(STARTS_AT_ONCE, count - started_count)):
+                self.start_worker()
+            wait_until(self._have_workers_joined, "the workers to join", SETUP_S, interval_s=1.0)
+
+    def _have_workers_joined(self) -> bool:
+        return set(self.list_workers()) <= {row["peer"] for row in self.voter.get("/peers")["peers"]}
+
+    def destroy_worker(self, name: str) -> None:
+        """Remove a machine without notice. The link is cut first, so that no connection closes."""
+        self._cleanup.enter_context(self.network.rules(between([name], [*self.cluster.voting, BUCKET])))
+        self.rentals[name].destroyed_s = time.time()
+        self.cluster.destroy_machine(self.cluster.nodes[name])
+
+
+@contextlib.contextmanager
+def open_fleet(
+    folder: Path, voters: int, max_workers: int, *, has_bucket: bool = False, scale: int = SCALE
+) -> Iterator[Fleet]:
+    """Start the voters of a fleet. `max_workers` includes replacements. The nodes' logs remain in `folder`."""
+    worker_names = [f"w{number + 1}" for number in range(max_workers)]
+    machines = folder / "machines"
+    with contextlib.ExitStack() as cleanup:
+        mounted(machines, DISK_BYTES)
+        cleanup.callback(unmount, machines)
+        cleanup.callback(_copy_logs, machines, folder)
+        servers = [*RecoveryCluster.names(voters, 0), BUCKET]
+        network = cleanup.enter_context(open_wide_area(servers, worker_names, scale))
+        flags = cleanup.enter_context(_serve_bucket(network, machines)) if has_bucket else ()
+        cluster = RecoveryCluster(
+            machines,
+            voters,
+            followers=0,
+            network=network,
+            hosts=Hosts(snapshot_every_entries=10_000, flags=flags),
+            credentials=Credentials(machines),
+            start_timeout_s=SETUP_S,
+        )
+        cleanup.callback(cluster.stop)
+        cluster.start()
+        voter = cluster.voter_nodes[0]
+        wait_until(lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the level", SETUP_S)
+        wait_until(lambda: voter.get("/status")["alive_peers"] == voters, "the voters to join", SETUP_S)
+        yield Fleet(cluster, network, worker_names, cleanup)
+
+
+def _copy_logs(source: Path, target: Path) -> None:
+    for log in source.glob("*.log"):
+        shutil.copy(log, target)
+
+
+@contextlib.contextmanager
+def _serve_bucket(network: Network, folder: Path) -> Iterator[tuple[str, ...]]:
+    """Run an S3-compatible server on its own host, and yield the flags with which a node uses it."""
+    host = network.address(BUCKET)
+    url = f"http://{host}:{BUCKET_PORT}"
+    command = [*network.launcher(BUCKET), sys.executable, "-m", "moto.server", "-H", host, "-p", str(BUCKET_PORT)]
+    with (folder / "bucket.log").open("wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as server:
+        try:
+            wait_until(lambda: httpx.get(url), "the bucket", SETUP_S)
+            s3.client(url).create_bucket(Bucket=BUCKET)
+            yield (
+                *("--object-store", f"s3://{BUCKET}/fleet", "--object-store-endpoint", url),
+                *("--object-store-region", "us-east-1", "--object-store-credentials-file", str(s3.credentials(folder))),
+            )
+        finally:
+            server.kill()

@@ -1,0 +1,49 @@
+# All programs of the fleet: bash program.sh STAGE [ARGUMENT ...]
+# A model starts with its generation, and the later generation wins. A state starts with the number of its training jobs.
+set -eu
+LC_ALL=C
+. ./workload.sh
+stage=$1
+shift
+
+# sleep_and_record MILLISECONDS GAMES: records the start of this program and, unless it is killed, its end.
+sleep_and_record() {
+    echo "start $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $MACHINE $stage $1 $2" >> "$PROGRAMS_LOG"
+    trap 'echo "end $RINGRIFT_JOB_ID $$ $EPOCHREALTIME" >> "$PROGRAMS_LOG"' EXIT
+    for part in {1..10}; do
+        sleep "$1e-4"
+        echo "part $part of 10"
+    done
+}
+
+# write_file PATH GENERATION BYTES
+write_file() {
+    { echo "$2 $RINGRIFT_JOB_ID"; head -c "$3" /dev/urandom; } > "$1"
+}
+
+case $stage in
+initial)
+    sleep_and_record 0 0
+    write_file "$1/model" 0 "$model_bytes"
+    ;;
+selfplay)
+    [ "$(stat -Lc %s "$3")" -gt "$model_bytes" ]
+    sleep_and_record $((start_ms + $2 * game_ms)) "$2"
+    seq -f "$RINGRIFT_JOB_ID %0${game_bytes}g" "$2" > "$1/games"
+    ;;
+training)
+    generation=0
+    [ ! -e "$2/state" ] || read -r generation _ < "$2/state"
+    sleep_and_record "$training_ms" 0
+    write_file "$1/model" $((generation + 1)) "$model_bytes"
+    write_file "$2/state" $((generation + 1)) "$state_bytes"
+    ;;
+match)
+    generation_a=-1 generation_b=-1
+    [ ! -f "$1" ] || read -r generation_a _ < "$1"
+    [ ! -f "$2" ] || read -r generation_b _ < "$2"
+    sleep_and_record $((start_ms + $3 * game_ms)) 0
+    wins=$((generation_a > generation_b ? $3 - $3 / 5 : $3 / 5))
+    echo "$wins won, $(($3 - wins)) lost, 0 drawn"
+    ;;
+esac

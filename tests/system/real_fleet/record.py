@@ -1,0 +1,57 @@
+"""The observations of one run. Times in seconds are those of the host's wall clock."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+
+
+class Rental(Struct):
+    """The life of a worker's machine, from the start of its node process."""
+
+    started_s: float
+    destroyed_s: float | None = None
+
+
+class ProgramRun(Struct):
+    """One start of a program, as the program has recorded it."""
+
+    job: str
+    machine: str
+    stage: str
+    started_s: float
+    planned_s: float
+    #: The number of self-play games.
+    games: int
+    #: None if the program still runs or was killed.
+    ended_s: float | None = None
+
+
+class Record(Struct, kw_only=True):
+    #: When the project was added.
+    started_s: float
+    ended_s: float = 0.0
+    #: The wall time at which the cluster's clock was zero.
+    clock_origin_s: float = 0.0
+    rentals: dict[str, Rental] = {}
+    programs: list[ProgramRun] = []
+    #: The first occurrence of each distinct alert.
+    alerts: list[dict[str, Any]] = []
+    events: list[dict[str, Any]] = []
+    #: The cluster state at the end.
+    tables: dict[str, Any] = {}
+
+    def list_events(self, *kinds: str) -> list[dict[str, Any]]:
+        return [event for event in self.events if event["kind"] in kinds]
+
+
+def parse_programs_log(text: str) -> list[ProgramRun]:
+    runs = {}
+    for kind, job, process, at_s, *details in map(str.split, text.split("\n")[:-1]):
+        if kind == "start":
+            machine, stage, planned_ms, games = details
+            runs[job, process] = ProgramRun(job, machine, stage, float(at_s), int(planned_ms) / 1000, int(games))
+        else:
+            runs[job, process].ended_s = float(at_s)
+    return list(runs.values())

@@ -1,0 +1,88 @@
+"""Trains a project on a fleet, and records the run."""
+
+from __future__ import annotations
+
+import json
+import math
+import random
+import time
+from pathlib import Path
+from typing import Any
+
+import httpx
+import msgspec
+
+from tests.system.real_fleet.cases import Case
+from tests.system.real_fleet.checks import list_missing_results
+from tests.system.real_fleet.fleet import Fleet, open_fleet
+from tests.system.real_fleet.record import Record, parse_programs_log
+from tests.system.real_fleet.wide_area import SCALE
+from tests.system.real_fleet.workload import write_project
+
+POLL_S, REQUEST_TIMEOUT_S = 5.0, 60.0
+
+
+class Observer:
+    """Records a fleet from now on."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
+        self._event_seq = self._read_events(last=1)[-1]["seq"]
+        self.record = Record(started_s=time.time(), clock_origin_s=math.inf, rentals=fleet.rentals)
+
+    def _read_events(self, **query: int) -> list[dict[str, Any]]:
+        voter = self._fleet.voter
+        url = f"{voter.url}/events"
+        response = httpx.get(url, params=query, headers=voter.headers, verify=voter.trust, timeout=REQUEST_TIMEOUT_S)
+        return [json.loads(line) for line in response.raise_for_status().text.splitlines()]
+
+    def record_alerts_and_events(self) -> None:
+        record = self.record
+        status = self._fleet.voter.get("/status", REQUEST_TIMEOUT_S)
+        # The cluster's clock advances only with log entries, so the least outdated reading is the best.
+        record.clock_origin_s = min(record.clock_origin_s, time.time() - status["clock_ms"] / 1000)
+        known_alerts = {(alert["kind"], alert["config"]) for alert in record.alerts}
+        record.alerts += [alert for alert in status["alarms"] if (alert["kind"], alert["config"]) not in known_alerts]
+        if events := self._read_events(since=self._event_seq):
+            record.events += events
+            self._event_seq = events[-1]["seq"]
+
+    def record_results(self) -> Record:
+        self.record.ended_s = time.time()
+        self.record.tables = self._fleet.voter.get("/state/dump", REQUEST_TIMEOUT_S)["tables"]
+        self.record.programs = parse_programs_log(self._fleet.programs_log.read_text())
+        return self.record
+
+
+def run_case(folder: Path, case: Case, seed: int) -> Record:
+    """Run a case, and leave the nodes' logs, `status.txt` and `record.json` in `folder`, also if it is interrupted."""
+    loss_count = math.ceil(60 * case.minutes / case.loss_every_s) if case.loss_every_s else 0
+    scale = SCALE if case.workload else 1
+    with open_fleet(folder, case.voters, case.workers + loss_count, has_bucket=case.has_bucket, scale=scale) as fleet:
+        fleet.join_workers(case.workers)
+        project = folder / "project"
+        if case.workload:
+            write_project(project, case.workload, case.configs)
+        else:
+            fleet.run_cli("init", str(project))
+        observer = Observer(fleet)
+        fleet.run_cli("projects", "add", str(project), "--no-try")
+        try:
+            _watch_training(fleet, observer, case, random.Random(seed))
+        finally:
+            (folder / "record.json").write_bytes(msgspec.json.encode(observer.record_results()))
+            (folder / "status.txt").write_text(fleet.run_cli("status"))
+        return observer.record
+
+
+def _watch_training(fleet: Fleet, observer: Observer, case: Case, rng: random.Random) -> None:
+    next_loss_s = loss_every_s = case.loss_every_s or math.inf
+    while (elapsed_s := time.time() - observer.record.started_s) < 60 * case.minutes:
+        if elapsed_s >= next_loss_s:
+            fleet.destroy_worker(rng.choice(fleet.list_workers()))
+            fleet.start_worker()
+            next_loss_s += loss_every_s
+        observer.record_alerts_and_events()
+        if case.until_promotions and not any(list_missing_results(observer.record_results(), case)):
+            return
+        time.sleep(POLL_S)  # The sampling interval of a run in real time.

@@ -1,0 +1,55 @@
+"""A project whose programs sleep, write files and record their own times."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.system.real_fleet.wide_area import SCALE
+
+#: The sizes are those of the starter project.
+STAGES = r"""
+[initial]
+run = "bash program.sh initial {out} {seed}"
+outputs = [{ glob = "model", kind = "model" }]
+[selfplay]
+run = "bash program.sh selfplay {out} {games} {model} {seed}"
+outputs = [{ glob = "games", kind = "games", count = "lines", unit = "games" }]
+[training]
+run = "bash program.sh training {out} {state} {each:games}"
+outputs = [{ glob = "model", kind = "model" }]
+progress = 'part (?P<parts>\d+) of (?P<parts_total>\d+)'
+[evaluation]
+run = "bash program.sh match {a} {b} {games} {seed}"
+summary = '(?P<wins>\d+) won, (?P<losses>\d+) lost, (?P<draws>\d+) drawn'
+seats_a = 1
+[loop.selfplay]
+games_per_job = 200
+job_ms = 0
+ahead_games = 800
+[loop.training]
+games_between = 400
+window_games = 2000
+fixed_sizes = []
+"""
+
+
+class Workload(NamedTuple):
+    """The variables of `program.sh`."""
+
+    #: The start-up of self-play and of matches.
+    start_ms: int = 10_000
+    game_ms: int = 300
+    training_ms: int = 60_000
+    model_bytes: int = 50_000_000 // SCALE
+    state_bytes: int = 125_000_000 // SCALE
+    game_bytes: int = 10_000 // SCALE
+
+
+def write_project(folder: Path, workload: Workload, config_count: int) -> None:
+    folder.mkdir()
+    shutil.copy(Path(__file__).with_name("program.sh"), folder)
+    (folder / "workload.sh").write_text("".join(f"{name}={value}\n" for name, value in workload._asdict().items()))
+    configs = [f"game-{number + 1}" for number in range(config_count)]
+    (folder / "ringrift.toml").write_text(f"configs = {configs}{STAGES}")
