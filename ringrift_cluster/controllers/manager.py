@@ -89,6 +89,9 @@ MIN_PAUSE_S = 0.05
 #: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
 #: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
 SLEEP_FACTOR, BUSY_SLEEP_FACTOR = 29, 3
+#: A free slot waits for these controllers, so their sleep is limited to `DISPATCH_PAUSE_S`, or to the sleep with a
+#: backlog if that is longer. They also run again after their own commands, since a job may have ended meanwhile.
+DISPATCHERS, DISPATCH_PAUSE_S = frozenset({"population", "placement"}), 0.1
 #: The longest durations that count for that sleep. A run includes any time for which the process was frozen.
 MAX_COUNTED_RUN_S, MAX_COUNTED_FIT_S = 1.0, 10.0
 #: Timeout for a probe of a suspect node through another node.
@@ -104,11 +107,20 @@ class _ControllerRunResult(NamedTuple):
     #: The index of the Raft log entry with the last proposal, or of the state that was read if there was no proposal.
     log_index: int
     duration_s: float
-    #: Whether a command was rejected for a reason other than slightly stale state.
-    has_persistent_rejection: bool
+    rejection_codes: set[str]
     command_count: int
     inputs: QueryInputs
     was_paused: bool
+
+    @property
+    def has_persistent_rejection(self) -> bool:
+        """Whether a command was rejected for a reason other than slightly stale state."""
+        return not STALE_STATE_CODES.issuperset(self.rejection_codes)
+
+
+def _compute_pause_s(name: str, duration_s: float) -> float:
+    pause_s = SLEEP_FACTOR * duration_s
+    return min(pause_s, max(DISPATCH_PAUSE_S, BUSY_SLEEP_FACTOR * duration_s)) if name in DISPATCHERS else pause_s
 
 
 class ControllerManager:
@@ -175,8 +187,8 @@ class ControllerManager:
                 continue
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
             min_pause_s = every_s if run.has_persistent_rejection else MIN_PAUSE_S
-            await asyncio.sleep(max(min_pause_s, SLEEP_FACTOR * run.duration_s))
-            if run.command_count:
+            await asyncio.sleep(max(min_pause_s, _compute_pause_s(name, run.duration_s)))
+            if run.rejection_codes or (run.command_count and name not in DISPATCHERS):
                 # The controller's own commands change its inputs. Waiting for a later entry prevents a busy loop.
                 await self._replica.wait_for(run.log_index + 1, every_s)
             else:
@@ -196,12 +208,11 @@ class ControllerManager:
         read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
         (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
         index = read_result.index
-        has_persistent_rejection = False
+        rejection_codes: set[str] = set()
         for batch in self._batch_commands(name, commands):
             index, codes = await self._propose_batch(name, batch)
-            if not STALE_STATE_CODES.issuperset(codes):
-                has_persistent_rejection = True
-        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands), inputs, was_paused)
+            rejection_codes.update(codes)
+        return _ControllerRunResult(index, duration_s, rejection_codes, len(commands), inputs, was_paused)
 
     def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
         encoded_commands = self._encode_commands(name, commands)

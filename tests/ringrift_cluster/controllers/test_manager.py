@@ -167,3 +167,25 @@ async def test_controllers_continue_after_the_process_was_frozen_during_a_run(mo
         task = asyncio.create_task(controllers.run())
         await wait_until_async(lambda: all(controllers.reports[name].rounds > 1 for name in ("test", "target_elo")))
         task.cancel()
+
+
+@pytest.mark.parametrize("name", sorted(manager.DISPATCHERS))
+async def test_a_dispatcher_sees_changes_that_precede_the_commit_of_its_commands(name: str) -> None:
+    replica = MemoryReplica()
+
+    def add_next_item(state: State) -> list[Command]:
+        return [AddWork(f"w{len(state.work)}", "selfplay")] if len(state.work) < 3 else []
+
+    async with httpx.AsyncClient() as http:
+        task = asyncio.create_task(ControllerManager(replica, http=http, policies={name: (add_next_item, 600.0)}).run())
+        await wait_until_async(lambda: len(replica.machine.state.work) == 3)
+        task.cancel()
+    assert list(replica.machine.state.work) == ["w0", "w1", "w2"]
+
+
+@pytest.mark.parametrize(
+    ("name", "duration_s", "pause_s"),
+    [("placement", 0.001, 0.029), ("placement", 0.03, 0.1), ("population", 0.5, 1.5), ("rating", 0.03, 0.87)],
+)
+def test_free_slots_wait_little_for_a_dispatcher(name: str, duration_s: float, pause_s: float) -> None:
+    assert manager._compute_pause_s(name, duration_s) == pytest.approx(pause_s)
