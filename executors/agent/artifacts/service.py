@@ -7,7 +7,7 @@ evictor      enforce the quota and free disk space
 replicator   create the copies that the replication plan assigns to this node
 awaited      give priority to the files that jobs wait for, and report their progress
 outputs      fetch and keep the second copies that the jobs of other nodes wait for
-prefetcher   fetch new games if this node will probably train on them
+prefetcher   fetch new games if this node will probably train on them, and the model of its next self-play job
 spare_games  fetch second copies of games while this storage node has room
 store_sync   upload files to the object store, if this node can access one
 audit        periodically compare the object store with the cluster state
@@ -31,6 +31,7 @@ from executors.agent.artifacts.bucket_uploads import ObjectStoreUploader
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.inventory import ArtifactInventory
+from executors.agent.artifacts.model_prefetch import prefetch_models
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.output_fetches import OutputFetcher
@@ -244,6 +245,7 @@ class StorageService:
             group.create_task(self._repeat_step_forever("check", self._run_storage_check))
             group.create_task(self._repeat_step_forever("awaited", self._check_awaited_files))
             group.create_task(self._repeat_step_forever("prefetch", self._prefetch_games))
+            group.create_task(self._repeat_step_forever("prefetch", self._prefetch_models))
             group.create_task(self._repeat_step_forever("spare_games", self._fetch_spare_games))
             group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
 
@@ -270,6 +272,11 @@ class StorageService:
             await self.prefetcher.prefetch_and_wait()
         else:
             await asyncio.sleep(self._store.options.storage_every_s)  # The used space is unknown before a listing.
+
+    async def _prefetch_models(self) -> None:
+        await asyncio.sleep(self._store.options.storage_every_s)
+        if self.inventory.listed_at_ms:
+            await prefetch_models(self._store, self._replica)
 
     async def _fetch_spare_games(self) -> None:
         await asyncio.sleep(self._store.options.storage_every_s)

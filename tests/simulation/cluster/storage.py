@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
+from executors.agent.artifacts.model_prefetch import list_models_to_prefetch
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.agent.artifacts.output_fetches import _find_outputs_sent_to
 from executors.agent.artifacts.prefetch import QUOTA_FRACTION, list_games_to_prefetch
@@ -26,7 +27,7 @@ from tests.simulation.cluster.world import World
 PLAN_ROWS = 40
 #: Minutes between two listings of a store, as `artifacts.manifest_age_ms`.
 LISTING_MINUTES = 5
-#: Minutes between two prefetches of games. A real node checks more often, which would only slow the simulation down.
+#: Minutes between two prefetches. A real node checks more often, which would only slow the simulation down.
 PREFETCH_MINUTES = 4
 
 
@@ -99,6 +100,9 @@ class Storage:
         digests, _ = list_games_to_prefetch(self._world.state, machine.name, {})
         for digest in digests:
             if self._fetch_optional_file(machine, digest):
+                self._world.event_counts["prefetch"] += 1
+        for file in list_models_to_prefetch(self._world.state, machine.name):
+            if self._fetch_optional_file(machine, file.digest):
                 self._world.event_counts["prefetch"] += 1
 
     def _fetch_optional_file(self, machine: Machine, digest: str) -> bool:
