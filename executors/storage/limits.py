@@ -18,6 +18,13 @@ MIN_PIECE_BYTES = 4096
 MAX_PIECE_BYTES = 1024 * 1024
 #: The total size of the pieces that a node's concurrent uploads hold in memory.
 UPLOAD_BUFFER_BYTES = 16 * MAX_PIECE_BYTES
+#: This many uploads have a turn at once. Dozens that started together would overflow the queue of a voter's uplink, and
+#: the lost packets would delay its Raft messages until the voters hold an election.
+MAX_TURNS = 6
+#: An upload then continues without its turn, so that slow and lost clients hold up nobody for long.
+MAX_TURN_S = 5.0
+#: An upload that waits for its turn sends `MIN_PIECE_BYTES` at this interval, so that its client does not time out.
+WAITING_PIECE_INTERVAL_S = 2.0
 #: Larger files can occupy a slow link for minutes, so they never get all of a node's transfer slots.
 LARGE_FILE_BYTES = 16 * 1024 * 1024
 
@@ -105,8 +112,7 @@ class RateLimiter:
 class UploadLimiter:
     """Divides a node's memory and bandwidth among the files that it serves. Use an instance from a single event loop.
 
-    The number of uploads has no limit. A holder cannot know whether a client can reach another holder, and slow or
-    lost clients would occupy the slots of a limit while the link is idle.
+    No upload is refused, because a holder cannot know whether a client can reach another holder.
     """
 
     def __init__(self) -> None:
@@ -116,6 +122,23 @@ class UploadLimiter:
         self.active_upload_count = 0
         self.active_batch_count = 0
         self.sent_bytes = 0
+        self._turns = asyncio.Semaphore(MAX_TURNS)
+
+    @contextmanager
+    def queue_for_turn(self) -> Iterator[asyncio.Future[None]]:
+        """Yield a future that completes when an upload may use its full speed. Uploads get their turns in order."""
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        async def hold_turn() -> None:
+            async with self._turns:
+                turn.set_result(None)
+                await asyncio.sleep(MAX_TURN_S)
+
+        task = asyncio.create_task(hold_turn())
+        try:
+            yield turn
+        finally:
+            task.cancel()
 
     def choose_piece_bytes(self) -> int:
         """Return how much one upload sends at a time, so that no client waits long for its next piece."""

@@ -23,7 +23,7 @@ from ipaddress import IPv6Address, ip_address
 from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.connections.limits import build_raw_rejection_response
-from ringrift_cluster.connections.tcp import select_congestion_control
+from ringrift_cluster.connections.tcp import limit_unsent_bytes, select_congestion_control
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
@@ -218,6 +218,7 @@ class HttpListener:
         connections are also accepted.
         """
         select_congestion_control(listener)
+        limit_unsent_bytes(listener)
         self._listener = listener
         self._tls = tls
         self._protocol = protocol

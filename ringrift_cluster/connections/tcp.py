@@ -40,6 +40,11 @@ def select_congestion_control(tcp_socket: socket.socket) -> None:
     _try_set_option(tcp_socket, "TCP_CONGESTION", CONGESTION_CONTROL)
 
 
+def limit_unsent_bytes(tcp_socket: socket.socket) -> None:
+    """Apply `MAX_UNSENT_BYTES`. Accepted connections inherit the limit of their listening socket."""
+    _try_set_option(tcp_socket, "TCP_NOTSENT_LOWAT", struct.pack("i", MAX_UNSENT_BYTES))
+
+
 def _try_set_option(tcp_socket: socket.socket, name: str, value: bytes) -> bool:
     try:
         tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated
 
@@ -13,7 +14,8 @@ from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
 from starlette.types import Scope as Scope_
 
-from executors.storage.limits import UploadLimiter
+from executors.storage.batches import SMALL_FILE_BYTES
+from executors.storage.limits import MIN_PIECE_BYTES, WAITING_PIECE_INTERVAL_S, UploadLimiter
 from executors.storage.upload_progress import count_incoming_bytes
 from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.api.call import RequestContext
@@ -45,6 +47,8 @@ from statemachine.work import availability
 from statemachine.work.project_versions import PROJECT
 
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+
+MIN_PIECES_PER_FILE = 32
 
 
 @router.get("/artifacts", dependencies=[READ])
@@ -148,7 +152,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    return RateLimitedFileResponse(path, services.files.gate, headers)
+    return RateLimitedFileResponse(path, size, services.files.gate, headers)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:
@@ -176,17 +180,24 @@ async def _authorize_download(call: RequestContext, digest: str) -> None:
 class RateLimitedFileResponse(FileResponse):
     """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
-    def __init__(self, path: Path, gate: UploadLimiter, headers: dict[str, str]) -> None:
+    def __init__(self, path: Path, size_bytes: int, gate: UploadLimiter, headers: dict[str, str]) -> None:
         super().__init__(path, media_type="application/octet-stream", headers=headers)
         self._gate = gate
+        self._is_small = size_bytes <= SMALL_FILE_BYTES
+        # A turn ends when the last piece is in the buffers, so a piece must be a small part of the file.
+        self._max_piece_bytes = max(size_bytes // MIN_PIECES_PER_FILE, self.chunk_size)
 
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
-        with self._gate.track_upload():
+        gate = self._gate
+        with gate.track_upload(), nullcontext() if self._is_small else gate.queue_for_turn() as turn:
 
             async def send_with_rate_limit(message: Message) -> None:
-                await self._gate.limiter.wait_for_bandwidth(len(message.get("body", b"")))
+                await gate.limiter.wait_for_bandwidth(len(message.get("body", b"")))
                 await send(message)
-                self._gate.sent_bytes += len(message.get("body", b""))
-                self.chunk_size = self._gate.choose_piece_bytes()
+                gate.sent_bytes += len(message.get("body", b""))
+                if turn is not None and not turn.done() and message.get("more_body"):
+                    await asyncio.wait([turn], timeout=WAITING_PIECE_INTERVAL_S)
+                has_turn = turn is None or turn.done()
+                self.chunk_size = min(gate.choose_piece_bytes(), self._max_piece_bytes) if has_turn else MIN_PIECE_BYTES
 
             await super().__call__(scope, receive, send_with_rate_limit)

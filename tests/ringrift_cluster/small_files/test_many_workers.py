@@ -8,10 +8,12 @@ import contextlib
 import httpx
 import pytest
 
-from executors.storage.batches import decode_batch, fetch_small_files
+from executors.storage import limits
+from executors.storage.batches import SMALL_FILE_BYTES, decode_batch, fetch_small_files
 from executors.storage.fetch import MAX_CONNECT_TIMEOUTS, MAX_VOTER_BACKOFF_S, FetchFailed
 from executors.storage.limits import PeerBackoff
 from executors.storage.node_watch import NodeWatch
+from ringrift_cluster.api.routes import artifacts as artifact_routes
 from statemachine.commands.artifacts import AddHolder
 from statemachine.queries import resolve_input
 from statemachine.settings import Artifacts
@@ -38,6 +40,39 @@ async def test_a_holder_serves_fifty_workers_while_others_are_stalled(
         batch = await site.http.post(f"{url}/batch", json={"digests": [digest]}, headers=headers)
     assert {response.content for response in responses} == {b"weights"}
     assert decode_batch(batch.content) == {digest: b"weights"}
+
+
+async def test_simultaneous_downloads_take_turns_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MAX_TURN_S", 3_600)
+    gate = limits.UploadLimiter()
+    with contextlib.ExitStack() as cleanup:
+        uploads = [cleanup.enter_context(contextlib.ExitStack()) for _ in range(limits.MAX_TURNS + 3)]
+        *first_turns, aborted, following, last = (upload.enter_context(gate.queue_for_turn()) for upload in uploads)
+        await asyncio.gather(*first_turns)
+        assert not following.done()
+        uploads[-3].close()
+        uploads[0].close()
+        await asyncio.wait_for(following, 60)
+        assert (aborted.done(), last.done()) == (False, False)
+
+
+@pytest.mark.parametrize(
+    ("extra_bytes", "turn_s", "interval_s"),
+    [(0, 3_600, 3_600), (1, 0, 3_600), (1, 3_600, 0)],
+    ids=["a small file needs no turn", "turns expire", "a waiting download advances"],
+)
+async def test_stalled_downloads_cannot_block_another(
+    site: StorageSite, monkeypatch: pytest.MonkeyPatch, extra_bytes: int, turn_s: int, interval_s: int
+) -> None:
+    monkeypatch.setattr(limits, "MAX_TURN_S", turn_s)
+    monkeypatch.setattr(artifact_routes, "WAITING_PIECE_INTERVAL_S", interval_s)
+    voter, contents = site.node("voter", role="voter"), bytes(SMALL_FILE_BYTES + extra_bytes)
+    digest = voter.create_artifact(contents, "model")
+    with contextlib.ExitStack() as stalled_uploads:
+        for _ in range(50):
+            stalled_uploads.enter_context(voter.services.files.gate.queue_for_turn())
+        response = await asyncio.wait_for(site.http.get(f"{site.url}/voter/artifacts/{digest}"), 60)
+    assert response.content == contents
 
 
 async def test_a_worker_retries_at_a_released_holder_and_does_not_invite_a_refusal(
