@@ -15,6 +15,7 @@ Measurements are noisy, so a size changes only if its target has moved far from 
 from __future__ import annotations
 
 import math
+from statistics import median_low
 
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ from ringrift_cluster.controllers.training.machine_shares import compute_share_o
 from ringrift_cluster.controllers.training.search_depth import choose_depth, compute_min_search_job_ms
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.throughput import Trainer
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting.durations import (
     MAX_NODE_SLOWDOWN,
     estimate_duration,
@@ -56,6 +58,10 @@ MIN_COMPLETION_INTERVAL_MS = 200
 GENERATION_START_SHARE = 0.022
 #: The share for loading the training window.
 GENERATION_LOAD_SHARE = 0.04
+#: The share of a young config's machine time for uploading the trainer's results, if an upload takes this long.
+GENERATION_UPLOAD_SHARE, SLOW_UPLOAD_MS = 0.05, 10_000
+#: Such uploads space out the models, so a young config gains little from jobs that are shorter than this many uploads.
+JOB_TO_UPLOAD_RATIO = 2.5
 #: A generation that filled the window would enlarge the window, and so could never hide the time for loading it.
 MIN_GENERATIONS_PER_WINDOW = 2
 #: Hiding the start-up does not lengthen a generation beyond this time, on the config's share of the machines.
@@ -84,6 +90,9 @@ def resize_configs(state: State) -> list[Command]:
     fleets = measure_selfplay_fleets(state)
     shares = compute_usable_shares(state, configs, fleets)
     commands: list[Command] = []
+    for key in configs:
+        if key not in fleets:
+            commands += _widen_first_round(state, key, shares[key])
     for key, fleet in fleets.items():
         if key not in configs or state.find_owner_of_sizes(key) != key:
             continue
@@ -99,6 +108,24 @@ def resize_configs(state: State) -> list[Command]:
     return commands
 
 
+def _widen_first_round(state: State, key: str, share: float) -> list[Command]:
+    """Let every slot of a config's share play before the first job has been measured."""
+    config, totals = state.configs()[key], state.totals.get(key)
+    training = config.training
+    if (totals and totals.played_game_count) or state.find_owner_of_sizes(key) != key:
+        return []
+    if not training.is_automatic("ahead_games") or training.steps_per_thousand_games:
+        return []
+    nodes = get_node_cache(state)
+    nodes.refresh(state)
+    slots = nodes.count_selfplay_job_capacity(state, state.resource_needs(config.selfplay.stage))
+    games = min(math.ceil(share * slots) * config.selfplay.games_per_job, MAX_COUNT)
+    if games <= config.selfplay.ahead_games:
+        return []
+    current = state.sizes[key].sizes if key in state.sizes else Sizes()
+    return [ResizeConfig(key, replace(current, lead_games=games - training.games_between))]
+
+
 def _change_depth(state: State, key: str, current: Sizes, depth: int) -> Sizes:
     """The other sizes follow in the next round. Until then, the autoscaler must not see the jobs of a deeper search."""
     own_depth = max(read_config_depth(state.stored_configs[key]), 1)
@@ -108,7 +135,8 @@ def _change_depth(state: State, key: str, current: Sizes, depth: int) -> Sizes:
 
 def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, share: float) -> Sizes:
     config = state.stored_configs[key]
-    growth_games = min(count_games_allowed_by_age(state, key), _count_games_allowed_by_budgets(state, key, fleet))
+    young_games = max(count_games_allowed_by_age(state, key), _count_games_to_hide_upload(state, key, fleet))
+    growth_games = min(young_games, _count_games_allowed_by_budgets(state, key, fleet))
     busy_part = min(share, (current.usable_jobs or fleet.slots) / fleet.slots)
     job_games = growth_games / max(busy_part * fleet.slots, MIN_JOBS_PER_GENERATION)
     job_ms = _choose_job_ms(state, key, current, fleet, job_games)
@@ -134,7 +162,10 @@ def _choose_sizes(state: State, key: str, current: Sizes, fleet: SelfplayFleet, 
     games_in_flight = fleet.count_games_in_flight(job_ms)
     games_between = initial_games = config.training.games_between
     lead_games = games_in_flight * (usable_part + 1 / fleet.slots)
-    if trainer is not None:
+    if trainer is None:
+        # The first training job is assumed to take as long as a self-play job.
+        lead_games += TRAINING_MARGIN * games_in_flight * max(share - training_slots / fleet.slots, 0)
+    else:
         games = _count_games_to_hide_overhead(state, key, trainer, fleet, job_ms)
         games = min(games, growth_games, fleet_rate * share * MAX_GENERATION_MS)
         games = min(max(games, games_in_flight * min(share, usable_part)), trainer.max_games)
@@ -217,6 +248,7 @@ def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet,
     )
     mature_ms = short_ms if _is_near_limit(state, key) else max(initial_ms, MATURE_JOB_TO_START_RATIO * fleet.start_ms)
     young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
+    young_ms = max(young_ms, JOB_TO_UPLOAD_RATIO * _measure_slow_upload_ms(state, key))
     timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
     max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
     search_ms = 0 if _is_near_limit(state, key) else compute_min_search_job_ms(state, key, fleet)
@@ -247,6 +279,23 @@ def _count_games_allowed_by_budgets(state: State, key: str, fleet: SelfplayFleet
         return math.inf
     games_per_machine_ms = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
     return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * games_per_machine_ms
+
+
+def _measure_slow_upload_ms(state: State, key: str) -> int:
+    """Return how long the trainer uploads its results, or 0 if that is quick or the first promotion is still ahead."""
+    timings = state.timings[key]
+    if timings.training is None or not state.totals[key].promotions:
+        return 0
+    # Each sample includes its upload. The median ignores an upload that had to wait for an outage to end.
+    usual_transfer_ms = median_low(sample.prepare_ms for sample in timings.training.recent)
+    upload_ms = min(timings.training_upload_ms or 0, usual_transfer_ms)
+    return upload_ms if upload_ms >= SLOW_UPLOAD_MS else 0
+
+
+def _count_games_to_hide_upload(state: State, key: str, fleet: SelfplayFleet) -> float:
+    """Return the generation that even a young config needs, because its trainer's machine idles during an upload."""
+    games_per_ms = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
+    return _measure_slow_upload_ms(state, key) / GENERATION_UPLOAD_SHARE * games_per_ms
 
 
 def _count_games_to_hide_overhead(state: State, key: str, trainer: Trainer, fleet: SelfplayFleet, job_ms: int) -> float:

@@ -1,0 +1,87 @@
+"""A new config keeps a large or distant fleet busy."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.training.sizing import resize_configs
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
+
+KEY = "game"
+
+
+def start(slots: int, training_s: int = 140, **training: object) -> ThroughputSimulation:
+    simulation = ThroughputSimulation(ProgramCosts(10, selfplay_game_s=0.3, match_game_s=0.3), step_s=4)
+    simulation.add_nodes(1, slots=slots)
+    config = GameConfig(
+        Stage("initial"),
+        Selfplay(Stage("selfplay"), games_per_job=200, ahead_games=800),
+        Training(Stage("training"), 400, 2_000, **{"pacing": "independent", **training}),
+        Gate(Stage("evaluation")),
+    )
+    simulation.set_config(KEY, config)
+    simulation.run_until(lambda: count_selfplay_jobs(simulation))
+    simulation.costs = ProgramCosts(10, selfplay_game_s=0.3, match_game_s=0.3, save_s=training_s)
+    return simulation
+
+
+def count_selfplay_jobs(simulation: ThroughputSimulation) -> int:
+    while simulation.run_policies(step_ms=0):
+        pass
+    return simulation.state.index.count_live_jobs("selfplay", KEY)
+
+
+def resize_after_uploads(simulation: ThroughputSimulation, usual_s: int, last_s: int, promotions: int) -> None:
+    state = simulation.state
+    timing = state.timings[KEY].training
+    timing = replace(timing, recent=(replace(timing.smallest, prepare_ms=1000 * usual_s),))
+    state.timings[KEY] = replace(state.timings[KEY], training=timing, training_upload_ms=1000 * last_s)
+    state.totals[KEY] = replace(state.totals[KEY], promotions=promotions)
+    simulation.apply(*resize_configs(state))
+
+
+def test_no_slot_is_idle_from_the_first_model_to_the_second() -> None:
+    simulation = start(slots=25)
+    while len(simulation.state.models) < 2:
+        assert count_selfplay_jobs(simulation) >= 23
+        assert len(simulation.list_live_jobs()) == 25
+        simulation.step()
+    assert simulation.refused == []
+
+
+@pytest.mark.parametrize(
+    "training", [{"fixed_sizes": ("ahead_games",)}, {"pacing": "lockstep"}, {"steps_per_thousand_games": 500}]
+)
+def test_the_first_round_keeps_a_lead_that_is_fixed_or_would_lengthen_training(training: dict[str, object]) -> None:
+    assert start(slots=25, **training).state.config(KEY).selfplay.ahead_games == 800
+
+
+def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
+    simulation = start(slots=10, training_s=10**6)
+    simulation.run_until(lambda: not count_selfplay_jobs(simulation), max_s=1_200)
+    assert len(simulation.state.models) == 1
+
+
+@pytest.mark.parametrize(
+    ("usual_s", "last_s", "promotions", "is_enlarged"),
+    [(80, 80, 1, True), (80, 80, 0, False), (9, 9, 1, False), (2, 600, 1, False), (80, 2, 1, False)],
+)
+def test_only_uploads_that_are_always_slow_enlarge_a_young_generation(
+    usual_s: int, last_s: int, promotions: int, is_enlarged: bool
+) -> None:
+    simulation = start(slots=2, training_s=60)
+    state = simulation.state
+    simulation.run_until(lambda: state.totals.get(KEY) and state.totals[KEY].training_jobs)
+    resize_after_uploads(simulation, usual_s, last_s, promotions)
+    # A slot plays 200 games in 70 seconds, and so about 4,600 games in the time of twenty uploads.
+    assert state.config(KEY).training.games_between == pytest.approx(4_600 if is_enlarged else 400, rel=0.15)
+
+
+@pytest.mark.parametrize(("upload_s", "job_s"), [(2, 50), (60, 150)])
+def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(upload_s: int, job_s: int) -> None:
+    simulation = start(slots=25)
+    simulation.run_until(lambda: len(simulation.state.models) > 1)
+    resize_after_uploads(simulation, upload_s, upload_s, promotions=1)
+    assert simulation.state.config(KEY).selfplay.job_ms == pytest.approx(1000 * job_s, rel=0.4)
