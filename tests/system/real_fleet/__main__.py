@@ -12,11 +12,8 @@ from pathlib import Path
 from tests.system.nemesis import network
 from tests.system.real_fleet.cases import CASES
 from tests.system.real_fleet.checks import count_promotions, list_missing_results, list_needless_disturbances
-from tests.system.real_fleet.figures import compute_figures, format_figures
+from tests.system.real_fleet.figures import START_MINUTES, compute_figures, format_figures
 from tests.system.real_fleet.run import run_case
-
-#: The figures of a new run are reported separately for this time.
-START_MINUTES = 10
 
 
 def main() -> int:
@@ -42,7 +39,7 @@ def main() -> int:
         if case.workload and first < last:
             print(f"minutes {first} to {last:.3g}: {format_figures(compute_figures(record, first, last))}")
     print(f"{count_promotions(record)} promotions in {minutes:.3g} minutes")
-    problems = [*list_missing_results(record, case), *list_needless_disturbances(record)]
+    problems = [*list_missing_results(record, case), *list_needless_disturbances(record, case)]
     print(*problems, f"{args.case}: {'FAILED' if problems else 'passed'}", sep="\n")
     if not problems and not args.keep:
         shutil.rmtree(folder)

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 from tests.system.real_fleet.record import ProgramRun, Record
 
+#: The figures of a new run are reported separately for this time.
+START_MINUTES = 10
 #: `kept` and `discarded` are the time in programs.
 ACCOUNTS = ("kept", "discarded", "inputs", "outputs", "no job")
 
