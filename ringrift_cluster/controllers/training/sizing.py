@@ -248,7 +248,8 @@ def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet,
     )
     mature_ms = short_ms if _is_near_limit(state, key) else max(initial_ms, MATURE_JOB_TO_START_RATIO * fleet.start_ms)
     young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
-    young_ms = max(young_ms, JOB_TO_UPLOAD_RATIO * _measure_slow_upload_ms(state, key))
+    if _count_games_allowed_by_budgets(state, key, fleet) == math.inf:
+        young_ms = max(young_ms, JOB_TO_UPLOAD_RATIO * _measure_slow_upload_ms(state, key))
     timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
     max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
     search_ms = 0 if _is_near_limit(state, key) else compute_min_search_job_ms(state, key, fleet)

@@ -24,6 +24,7 @@ from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling
+from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
@@ -158,6 +159,15 @@ def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Need
     return find_placement_obstacle(node, work_type, needs, (), state.limits) is None
 
 
+def _limit_untrained_jobs(state: State, key: str, jobs: float, job_games: float) -> float:
+    """Until the trainer is measured, the lead keeps the present machines busy, but justifies only its initial value."""
+    timings = state.timings.get(state.find_owner_of_sizes(key))
+    if timings is not None and timings.training is not None:
+        return jobs
+    initial_jobs = math.ceil(apply_sizes(state.stored_configs[key], None).selfplay.ahead_games / job_games)
+    return min(jobs, max(initial_jobs, state.index.count_live_jobs("selfplay", key)))
+
+
 def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:
     """Return the jobs of each config, including those for which its search would deepen.
 
@@ -237,7 +247,9 @@ class SelfplayDemand:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):
                     # An automatic lead follows the current machines, so only the trainer's speed limits the demand.
-                    jobs = get_usable_job_count(state, key, config) or jobs
+                    jobs = get_usable_job_count(state, key, config) or _limit_untrained_jobs(
+                        state, key, jobs, job_games
+                    )
                 jobs_by_config[key] = jobs
                 program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))

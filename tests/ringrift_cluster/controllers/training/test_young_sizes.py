@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.sizing import resize_configs
+from ringrift_cluster.controllers.training import sizing
+from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
+from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
 
@@ -39,7 +43,7 @@ def resize_after_uploads(simulation: ThroughputSimulation, usual_s: int, last_s:
     timing = replace(timing, recent=(replace(timing.smallest, prepare_ms=1000 * usual_s),))
     state.timings[KEY] = replace(state.timings[KEY], training=timing, training_upload_ms=1000 * last_s)
     state.totals[KEY] = replace(state.totals[KEY], promotions=promotions)
-    simulation.apply(*resize_configs(state))
+    simulation.apply(*sizing.resize_configs(state))
 
 
 def test_no_slot_is_idle_from_the_first_model_to_the_second() -> None:
@@ -56,6 +60,17 @@ def test_no_slot_is_idle_from_the_first_model_to_the_second() -> None:
 )
 def test_the_first_round_keeps_a_lead_that_is_fixed_or_would_lengthen_training(training: dict[str, object]) -> None:
     assert start(slots=25, **training).state.config(KEY).selfplay.ahead_games == 800
+
+
+def test_the_lead_rents_no_machines_before_the_trainer_is_measured() -> None:
+    simulation = start(slots=10)
+    while len(simulation.state.models) < 2:
+        assert count_selfplay_jobs(simulation)
+        assert (
+            SelfplayDemand(simulation.state, Autoscaling(fill_budget=True), simulation.state.peers.values(), ()).jobs
+            == {}
+        )
+        simulation.step()
 
 
 def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
@@ -79,8 +94,11 @@ def test_only_uploads_that_are_always_slow_enlarge_a_young_generation(
     assert state.config(KEY).training.games_between == pytest.approx(4_600 if is_enlarged else 400, rel=0.15)
 
 
-@pytest.mark.parametrize(("upload_s", "job_s"), [(2, 50), (60, 150)])
-def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(upload_s: int, job_s: int) -> None:
+@pytest.mark.parametrize(("upload_s", "budget_games", "job_s"), [(2, math.inf, 50), (60, math.inf, 150), (60, 500, 50)])
+def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(
+    monkeypatch: pytest.MonkeyPatch, upload_s: int, budget_games: float, job_s: int
+) -> None:
+    monkeypatch.setattr(sizing, "_count_games_allowed_by_budgets", lambda *_: budget_games)
     simulation = start(slots=25)
     simulation.run_until(lambda: len(simulation.state.models) > 1)
     resize_after_uploads(simulation, upload_s, upload_s, promotions=1)
