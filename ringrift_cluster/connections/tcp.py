@@ -17,6 +17,9 @@ MAX_UNSENT_BYTES = 128 * 1024
 #: An idle connection outlasts the interval between heartbeats, because a new one costs two round trips. The value is
 #: below `ConnectionLimits.idle_s`, so that the server does not close a connection while a request is on its way.
 KEEPALIVE_S = 50.0
+#: The kernel closes an idle connection to a lost machine after nine seconds, so that no request waits for its whole
+#: timeout on that connection. The probes also preserve the mapping of a NAT router.
+PROBE_OPTIONS = {"TCP_KEEPIDLE": 3, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}
 #: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
 _BYTES_ACKED = struct.Struct("=120xQ")
 
@@ -25,6 +28,7 @@ def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTrans
     """Return the connection pool for a node's requests to other nodes."""
     limits = httpx.Limits(max_connections=256, max_keepalive_connections=64, keepalive_expiry=KEEPALIVE_S)
     wanted_options = {"TCP_CONGESTION": CONGESTION_CONTROL, "TCP_NOTSENT_LOWAT": struct.pack("i", MAX_UNSENT_BYTES)}
+    wanted_options |= {name: struct.pack("i", value) for name, value in PROBE_OPTIONS.items()}
     # httpx fails a connection if the kernel rejects one of its options.
     with socket.socket() as probe:
         options = [
@@ -32,6 +36,7 @@ def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTrans
             for name, value in wanted_options.items()
             if _try_set_option(probe, name, value)
         ]
+    options.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, struct.pack("i", 1)))
     return httpx.AsyncHTTPTransport(verify=verify, trust_env=False, limits=limits, socket_options=options)
 
 

@@ -29,7 +29,7 @@ async def test_the_kernel_buffers_little_of_a_request_and_reports_its_progress(s
         assert 5_000 < tcp.count_acknowledged_bytes(connection) < 6_000
 
 
-@pytest.mark.parametrize("option", ["TCP_CONGESTION", "TCP_NOTSENT_LOWAT"])
+@pytest.mark.parametrize("option", ["TCP_CONGESTION", "TCP_NOTSENT_LOWAT", "TCP_KEEPIDLE"])
 @pytest.mark.parametrize("is_defined", [False, True])
 async def test_requests_work_without_an_option(
     services: Services, monkeypatch: pytest.MonkeyPatch, option: str, is_defined: bool
@@ -40,6 +40,16 @@ async def test_requests_work_without_an_option(
         monkeypatch.delattr(socket, option)
     async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
         assert (await http.get(f"http://127.0.0.1:{port.number}/ready")).is_success
+
+
+async def test_the_kernel_detects_a_lost_voter_before_the_next_heartbeat(services: Services) -> None:
+    async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
+        response = await http.get(f"http://127.0.0.1:{port.number}/ready")
+        connection = response.extensions["network_stream"].get_extra_info("socket")
+        options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
+        idle_s, interval_s, probe_count = (connection.getsockopt(socket.IPPROTO_TCP, option) for option in options)
+        assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert idle_s + probe_count * interval_s < Timing().heartbeat_ms / 1000
 
 
 def read_congestion_control(connection: socket.socket) -> bytes:
