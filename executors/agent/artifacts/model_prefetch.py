@@ -26,7 +26,7 @@ def list_models_to_prefetch(state: State, name: str) -> list[ResolvedInput]:
     """
     jobs = [state.jobs[job] for job in state.index.live_jobs_of(name)]
     if name not in state.peers or any(job.actual is not Actual.RUNNING for job in jobs):
-        return []  # A job that waits for its inputs needs the whole link.
+        return []  # A job that already waits for its inputs comes first.
     digests: dict[str, None] = {}
     for key in sorted({job.config for job in jobs}):
         config = state.config(key)

@@ -154,7 +154,7 @@ async def fetch_files_that_fit(store: NodeStore, files: list[ResolvedInput]) -> 
         if file.size_bytes > await store.run_in_disk_pool(measure_room_bytes):
             return False
         try:
-            await store.transfers.fetch_file_without_retry(file.digest, file.size_bytes, file.holders)
+            await store.transfers.fetch_file_without_retry(file.digest, file.size_bytes, file.holders, file.store_nodes)
         except FetchFailed as error:
             log.debug("event=prefetch_waits digest=%s error=%s", file.digest, error)
     return len(fitting_files) == len(files)

@@ -152,7 +152,8 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    return RateLimitedFileResponse(path, size, services.files.gate, headers)
+    takes_turns = size > SMALL_FILE_BYTES and services.replica.status().votes
+    return RateLimitedFileResponse(path, size, services.files.gate, headers, takes_turns=takes_turns)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:
@@ -180,16 +181,18 @@ async def _authorize_download(call: RequestContext, digest: str) -> None:
 class RateLimitedFileResponse(FileResponse):
     """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
-    def __init__(self, path: Path, size_bytes: int, gate: UploadLimiter, headers: dict[str, str]) -> None:
+    def __init__(
+        self, path: Path, size_bytes: int, gate: UploadLimiter, headers: dict[str, str], *, takes_turns: bool
+    ) -> None:
         super().__init__(path, media_type="application/octet-stream", headers=headers)
         self._gate = gate
-        self._is_small = size_bytes <= SMALL_FILE_BYTES
+        self._takes_turns = takes_turns
         # A turn ends when the last piece is in the buffers, so a piece must be a small part of the file.
         self._max_piece_bytes = max(size_bytes // MIN_PIECES_PER_FILE, self.chunk_size)
 
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
         gate = self._gate
-        with gate.track_upload(), nullcontext() if self._is_small else gate.queue_for_turn() as turn:
+        with gate.track_upload(), gate.queue_for_turn() if self._takes_turns else nullcontext() as turn:
 
             async def send_with_rate_limit(message: Message) -> None:
                 await gate.limiter.wait_for_bandwidth(len(message.get("body", b"")))

@@ -67,6 +67,7 @@ async def test_stalled_downloads_cannot_block_another(
     monkeypatch.setattr(limits, "MAX_TURN_S", turn_s)
     monkeypatch.setattr(artifact_routes, "WAITING_PIECE_INTERVAL_S", interval_s)
     voter, contents = site.node("voter", role="voter"), bytes(SMALL_FILE_BYTES + extra_bytes)
+    assert voter.services.replica.status().votes
     digest = voter.create_artifact(contents, "model")
     with contextlib.ExitStack() as stalled_uploads:
         for _ in range(50):
