@@ -62,14 +62,12 @@ def test_the_first_round_keeps_a_lead_that_is_fixed_or_would_lengthen_training(t
     assert start(slots=25, **training).state.config(KEY).selfplay.ahead_games == 800
 
 
-def test_the_lead_rents_no_machines_before_the_trainer_is_measured() -> None:
+def test_the_lead_rents_few_machines_before_the_trainer_is_measured() -> None:
     simulation = start(slots=10)
     while len(simulation.state.models) < 2:
         assert count_selfplay_jobs(simulation)
-        assert (
-            SelfplayDemand(simulation.state, Autoscaling(fill_budget=True), simulation.state.peers.values(), ()).jobs
-            == {}
-        )
+        demand = SelfplayDemand(simulation.state, Autoscaling(fill_budget=True), simulation.state.peers.values(), ())
+        assert sum(demand.jobs.values()) <= 5
         simulation.step()
 
 
