@@ -89,9 +89,11 @@ MIN_PAUSE_S = 0.05
 #: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
 #: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
 SLEEP_FACTOR, BUSY_SLEEP_FACTOR = 29, 3
-#: A free slot waits for these controllers, so their sleep is limited to `DISPATCH_PAUSE_S`, or to the sleep with a
-#: backlog if that is longer. They also run again after their own commands, since a job may have ended meanwhile.
-DISPATCHERS, DISPATCH_PAUSE_S = frozenset({"population", "placement"}), 0.1
+#: A free slot waits for these controllers. They run again after their own commands, as a job may have ended meanwhile.
+DISPATCHERS = frozenset({"population", "placement"})
+#: Their sleep is limited to this time or this factor, whichever is longer. With a smaller factor, the controllers of an
+#: overloaded leader could occupy its whole consensus thread.
+DISPATCH_PAUSE_S, DISPATCH_SLEEP_FACTOR = 0.1, 11
 #: The longest durations that count for that sleep. A run includes any time for which the process was frozen.
 MAX_COUNTED_RUN_S, MAX_COUNTED_FIT_S = 1.0, 10.0
 #: Timeout for a probe of a suspect node through another node.
@@ -120,7 +122,7 @@ class _ControllerRunResult(NamedTuple):
 
 def _compute_pause_s(name: str, duration_s: float) -> float:
     pause_s = SLEEP_FACTOR * duration_s
-    return min(pause_s, max(DISPATCH_PAUSE_S, BUSY_SLEEP_FACTOR * duration_s)) if name in DISPATCHERS else pause_s
+    return min(pause_s, max(DISPATCH_PAUSE_S, DISPATCH_SLEEP_FACTOR * duration_s)) if name in DISPATCHERS else pause_s
 
 
 class ControllerManager:

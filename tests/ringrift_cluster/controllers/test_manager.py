@@ -185,7 +185,13 @@ async def test_a_dispatcher_sees_changes_that_precede_the_commit_of_its_commands
 
 @pytest.mark.parametrize(
     ("name", "duration_s", "pause_s"),
-    [("placement", 0.001, 0.029), ("placement", 0.03, 0.1), ("population", 0.5, 1.5), ("rating", 0.03, 0.87)],
+    [("placement", 0.001, 0.029), ("placement", 0.008, 0.1), ("population", 0.5, 5.5), ("rating", 0.03, 0.87)],
 )
 def test_free_slots_wait_little_for_a_dispatcher(name: str, duration_s: float, pause_s: float) -> None:
     assert manager._compute_pause_s(name, duration_s) == pytest.approx(pause_s)
+
+
+@pytest.mark.parametrize("duration_s", [0.001, 0.01, 0.1, 1.0])
+def test_slow_controllers_leave_time_for_consensus(duration_s: float) -> None:
+    pauses_s = (manager._compute_pause_s(name, duration_s) for name in manager.POLICIES)
+    assert sum(duration_s / (duration_s + pause_s) for pause_s in pauses_s) < 0.8
