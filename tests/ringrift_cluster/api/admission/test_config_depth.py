@@ -58,7 +58,7 @@ def test_a_write_of_the_whole_setting_fixes_only_a_changed_depth(cluster: Cluste
     for params, expected in (({"opening_plies": "1"}, 64), ({"simulations": "12"}, 12)):
         with urlopen(Request(url, headers=headers)) as response:
             value = json.load(response)["value"]
-        assert ("max_simulations" in value["selfplay"]) is (level == AUTOMATIC_DEPTH)
+        assert ("max_simulations" in value["selfplay"]) is (level >= AUTOMATIC_DEPTH)
         value["selfplay"]["stage"]["params"] |= params
         urlopen(Request(url, json.dumps({"value": value}).encode(), headers, method="PUT")).close()
         assert read_search(cluster)[0] == expected
