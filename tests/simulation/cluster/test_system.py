@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import INITIAL_LEVELS, SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.directed import sizes
@@ -65,7 +65,7 @@ def test_training_continues_across_an_upgrade(level):
         run.wait_until(lambda: run.state.index.champions[SOLO_CONFIG] != first_champion)
         run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         run.require_new_models()
-        assert not run.state.cluster.initial_level
+        assert (run.state.cluster.initial_level or 0) == (level if level >= INITIAL_LEVELS else 0)
         run.shut_down()
 
     assert run_scenario(upgrade_between_generations) == []
