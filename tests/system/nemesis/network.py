@@ -74,12 +74,12 @@ def sweep() -> None:
 
 
 def _alive(pid: int) -> bool:
-    """Return whether the process is a running test."""
+    """Return whether the process can be a running test. Any Python script can open a network."""
     if pid == os.getpid():
         return False
     with contextlib.suppress(OSError):
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
-        return any(ours in command for ours in (b"tests.system.", b"pytest", b"execnet"))
+        return any(ours in command for ours in (b"python", b"pytest", b"execnet"))
     return False
 
 
