@@ -144,6 +144,8 @@ class ControllerManager:
         self._wall_s = wall_s
         self._input_recorder = InputRecorder()
         self._input_watcher = InputWatcher(replica)
+        #: One change wakes many controllers. In a single turn, they could delay the Raft heartbeats until an election.
+        self._consensus_turn = asyncio.Lock()
         self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
         self.commands = 0
         self.refusals: dict[str, int] = {}
@@ -207,7 +209,8 @@ class ControllerManager:
             commands = policy(state) if not paused and not find_disabled_controller(state, name) else []
             return enabled, paused, commands, min(self._monotonic_s() - start_s, MAX_COUNTED_RUN_S)
 
-        read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
+        async with self._consensus_turn:
+            read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
         (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
         index = read_result.index
         rejection_codes: set[str] = set()

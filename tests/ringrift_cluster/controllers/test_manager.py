@@ -195,3 +195,25 @@ def test_free_slots_wait_little_for_a_dispatcher(name: str, duration_s: float, p
 def test_slow_controllers_leave_time_for_consensus(duration_s: float) -> None:
     pauses_s = (manager._compute_pause_s(name, duration_s) for name in manager.POLICIES)
     assert sum(duration_s / (duration_s + pause_s) for pause_s in pauses_s) < 0.8
+
+
+async def test_controllers_that_wake_together_run_in_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = MemoryReplica()
+    read_at_once = replica.read
+    queued_runs: list[object] = []
+    queue_lengths = set()
+
+    async def read_in_next_turn(query: Any) -> Any:
+        queued_runs.append(query)
+        await asyncio.sleep(0)
+        queue_lengths.add(len(queued_runs))
+        queued_runs.remove(query)
+        return await read_at_once(query)
+
+    monkeypatch.setattr(replica, "read", read_in_next_turn)
+    async with httpx.AsyncClient() as http:
+        controllers = ControllerManager(replica, http=http)
+        await asyncio.gather(
+            *(controllers._run_controller_once(name, policy) for name, (policy, _) in manager.POLICIES.items())
+        )
+    assert queue_lengths == {1}
