@@ -159,13 +159,15 @@ def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Need
     return find_placement_obstacle(node, work_type, needs, (), state.limits) is None
 
 
-def _limit_untrained_jobs(state: State, key: str, jobs: float, job_games: float) -> float:
-    """Until the trainer is measured, the lead keeps the present machines busy, but justifies only its initial value."""
+def _count_jobs_worth_renting(state: State, key: str, job_games: float) -> int:
+    """Return the most self-play jobs while the trainer's limit is unknown.
+
+    The lead keeps the present machines busy during training, so it holds many consecutive jobs for each of them.
+    """
     timings = state.timings.get(state.find_owner_of_sizes(key))
-    if timings is not None and timings.training is not None:
-        return jobs
+    growth_factor = 1 if timings is None or timings.training is None else 2
     initial_jobs = math.ceil(apply_sizes(state.stored_configs[key], None).selfplay.ahead_games / job_games)
-    return min(jobs, max(initial_jobs, state.index.count_live_jobs("selfplay", key)))
+    return max(initial_jobs, growth_factor * state.index.count_live_jobs("selfplay", key))
 
 
 def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:
@@ -247,9 +249,8 @@ class SelfplayDemand:
                 needs = state.resource_needs(config.selfplay.stage)
                 if config.training.is_automatic("ahead_games"):
                     # An automatic lead follows the current machines, so only the trainer's speed limits the demand.
-                    jobs = get_usable_job_count(state, key, config) or _limit_untrained_jobs(
-                        state, key, jobs, job_games
-                    )
+                    usable_jobs = get_usable_job_count(state, key, config)
+                    jobs = usable_jobs or min(jobs, _count_jobs_worth_renting(state, key, job_games))
                 jobs_by_config[key] = jobs
                 program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))
