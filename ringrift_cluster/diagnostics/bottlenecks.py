@@ -25,6 +25,7 @@ from ringrift_cluster.diagnostics.training_advice import (
     advise_on_more_gpus,
     advise_on_more_machines,
     advise_on_search_factor,
+    advise_on_slow_uplink,
 )
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
@@ -106,6 +107,7 @@ class BottleneckFinder:
         if limit is None:
             return None
         kind, summary, advice = limit
+        advice = "; ".join(filter(None, (advice, advise_on_slow_uplink(state, key))))
         surplus_machines = self._nodes.get_surplus(state).machine_counts.get(key, 0)
         if surplus_machines:
             summary += f" ({format_count(surplus_machines, 'surplus machine')})"

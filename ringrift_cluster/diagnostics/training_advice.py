@@ -12,7 +12,7 @@ from ringrift_cluster.controllers.training.search_depth import (
     compute_remaining_depth_factor,
 )
 from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
-from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training
+from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training, measure_slow_upload_ms
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.feature_levels import AUTOMATIC_DEPTH
@@ -31,6 +31,15 @@ def advise_on_more_machines(state: State, key: str, fleet: SelfplayFleet | None)
     """Return the use of further machines while the search can deepen, or else an empty string."""
     can_deepen = fleet is not None and compute_remaining_depth_factor(state, key, fleet) > 1
     return "more machines would play more games or deepen the search" if can_deepen else ""
+
+
+def advise_on_slow_uplink(state: State, key: str) -> str:
+    """Return the remedy if the trainer uploads for longer than it trains, or else an empty string."""
+    upload_ms = measure_slow_upload_ms(state, key)
+    timing = state.timings[key].training if upload_ms else None
+    if timing is None or upload_ms <= timing.recent[-1].run_ms:
+        return ""
+    return f"the trainer uploads for {upload_ms // 1_000:,} s per generation, so train on a faster uplink"
 
 
 def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:

@@ -15,7 +15,6 @@ Measurements are noisy, so a size changes only if its target has moved far from 
 from __future__ import annotations
 
 import math
-from statistics import median_low
 
 from msgspec.structs import replace
 
@@ -58,8 +57,8 @@ MIN_COMPLETION_INTERVAL_MS = 200
 GENERATION_START_SHARE = 0.022
 #: The share for loading the training window.
 GENERATION_LOAD_SHARE = 0.04
-#: The share of a young config's machine time for uploading the trainer's results, if an upload takes this long.
-GENERATION_UPLOAD_SHARE, SLOW_UPLOAD_MS = 0.05, 10_000
+#: The share of a young config's machine time for uploading the trainer's results, if the uploads are slow.
+GENERATION_UPLOAD_SHARE = 0.05
 #: Such uploads space out the models, so a young config gains little from jobs that are shorter than this many uploads.
 JOB_TO_UPLOAD_RATIO = 2.5
 #: A generation that filled the window would enlarge the window, and so could never hide the time for loading it.
@@ -249,7 +248,7 @@ def _choose_job_ms(state: State, key: str, current: Sizes, fleet: SelfplayFleet,
     mature_ms = short_ms if _is_near_limit(state, key) else max(initial_ms, MATURE_JOB_TO_START_RATIO * fleet.start_ms)
     young_ms = fleet.slots * max_games / fleet.estimate_games_per_ms(int(mature_ms))
     if _count_games_allowed_by_budgets(state, key, fleet) == math.inf:
-        young_ms = max(young_ms, JOB_TO_UPLOAD_RATIO * _measure_slow_upload_ms(state, key))
+        young_ms = max(young_ms, JOB_TO_UPLOAD_RATIO * throughput.measure_slow_upload_ms(state, key))
     timeout_ms = selfplay.stage.timeout_ms or state.timing.job_timeout_ms("selfplay")
     max_ms = max(min(MAX_JOB_MS, timeout_ms / 2), initial_ms)
     search_ms = 0 if _is_near_limit(state, key) else compute_min_search_job_ms(state, key, fleet)
@@ -282,21 +281,10 @@ def _count_games_allowed_by_budgets(state: State, key: str, fleet: SelfplayFleet
     return min(budgets_ms) / MIN_GENERATIONS_PER_BUDGET * games_per_machine_ms
 
 
-def _measure_slow_upload_ms(state: State, key: str) -> int:
-    """Return how long the trainer uploads its results, or 0 if that is quick or the first promotion is still ahead."""
-    timings = state.timings[key]
-    if timings.training is None or not state.totals[key].promotions:
-        return 0
-    # Each sample includes its upload. The median ignores an upload that had to wait for an outage to end.
-    usual_transfer_ms = median_low(sample.prepare_ms for sample in timings.training.recent)
-    upload_ms = min(timings.training_upload_ms or 0, usual_transfer_ms)
-    return upload_ms if upload_ms >= SLOW_UPLOAD_MS else 0
-
-
 def _count_games_to_hide_upload(state: State, key: str, fleet: SelfplayFleet) -> float:
     """Return the generation that even a young config needs, because its trainer's machine idles during an upload."""
     games_per_ms = fleet.estimate_games_per_machine_ms(state.configs()[key].selfplay.job_ms)
-    return _measure_slow_upload_ms(state, key) / GENERATION_UPLOAD_SHARE * games_per_ms
+    return throughput.measure_slow_upload_ms(state, key) / GENERATION_UPLOAD_SHARE * games_per_ms
 
 
 def _count_games_to_hide_overhead(state: State, key: str, trainer: Trainer, fleet: SelfplayFleet, job_ms: int) -> float:

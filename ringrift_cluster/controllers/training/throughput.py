@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from statistics import median_low
 
 from msgspec import structs
 
@@ -21,6 +22,8 @@ from statemachine.work.window_size import count_trainable_games, count_window_ga
 MAX_TRAINING_WORK_SHARE = 0.9
 #: A generation can exceed its planned size by this factor, because jobs finish in bursts.
 GENERATION_MARGIN = 1.3
+#: A quicker upload of the trainer's results affects neither the sizes nor the advice.
+SLOW_UPLOAD_MS = 10_000
 
 
 def count_slots_taken_by_training(state: State, config: GameConfig, fleet: SelfplayFleet) -> float:
@@ -117,3 +120,14 @@ def compute_min_steps_percent(state: State, config: GameConfig, totals: Totals) 
         samples_per_step = min(samples_per_step, int(timed_setup.batch_size))
     samples_per_game = training.steps_per_thousand_games * samples_per_step / 1_000
     return min(math.ceil(100 * totals.positions / totals.played_game_count / max(samples_per_game, 1)), 100)
+
+
+def measure_slow_upload_ms(state: State, key: str) -> int:
+    """Return how long the trainer uploads its results, or 0 if that is quick or the first promotion is still ahead."""
+    timings, totals = state.timings.get(key), state.totals.get(key)
+    if timings is None or timings.training is None or totals is None or not totals.promotions:
+        return 0
+    # Each sample includes its upload. The median ignores an upload that had to wait for an outage to end.
+    usual_transfer_ms = median_low(sample.prepare_ms for sample in timings.training.recent)
+    upload_ms = min(timings.training_upload_ms or 0, usual_transfer_ms)
+    return upload_ms if upload_ms >= SLOW_UPLOAD_MS else 0

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training import sizing
+from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -62,13 +64,15 @@ def test_the_first_round_keeps_a_lead_that_is_fixed_or_would_lengthen_training(t
     assert start(slots=25, **training).state.config(KEY).selfplay.ahead_games == 800
 
 
-def test_the_lead_rents_few_machines_before_the_trainer_is_measured() -> None:
+def test_the_lead_rents_few_machines_while_the_limit_of_the_trainer_is_unknown() -> None:
     simulation = start(slots=10)
-    while len(simulation.state.models) < 2:
+    demands_by_model_count = defaultdict(set)
+    while len(simulation.state.models) < 3:
         assert count_selfplay_jobs(simulation)
         demand = SelfplayDemand(simulation.state, Autoscaling(fill_budget=True), simulation.state.peers.values(), ())
-        assert sum(demand.jobs.values()) <= 5
+        demands_by_model_count[len(simulation.state.models)].add(sum(demand.jobs.values()))
         simulation.step()
+    assert max(demands_by_model_count[1]) <= 5 < max(demands_by_model_count[2]) <= 10
 
 
 def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
@@ -101,3 +105,12 @@ def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(
     simulation.run_until(lambda: len(simulation.state.models) > 1)
     resize_after_uploads(simulation, upload_s, upload_s, promotions=1)
     assert simulation.state.config(KEY).selfplay.job_ms == pytest.approx(1000 * job_s, rel=0.4)
+
+
+@pytest.mark.parametrize(("usual_s", "last_s", "is_shown"), [(83, 83, True), (37, 37, False), (2, 600, False)])
+def test_the_advice_gives_the_upload_time_if_it_exceeds_the_training(usual_s: int, last_s: int, is_shown: bool) -> None:
+    simulation = start(slots=2, training_s=60)
+    state = simulation.state
+    simulation.run_until(lambda: state.totals.get(KEY) and state.totals[KEY].training_jobs)
+    resize_after_uploads(simulation, usual_s, last_s, promotions=1)
+    assert (str(last_s) in BottleneckFinder(state).find_bottleneck(KEY, state.config(KEY)).advice) is is_shown
