@@ -72,7 +72,7 @@ class HolderBusyError(BlobError):
     """
 
     def __init__(self, response: httpx.Response) -> None:
-        super().__init__("the node has reached its upload limit")
+        super().__init__("the node cannot send the file yet")
         self.retry_after_s = _parse_retry_after_seconds(response)
         #: The number of bytes that the holder has fetched so far, or None if it has the file.
         self.fetched_bytes = _parse_fetched_bytes(response)

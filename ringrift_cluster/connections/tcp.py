@@ -17,8 +17,8 @@ MAX_UNSENT_BYTES = 128 * 1024
 #: An idle connection outlasts the interval between heartbeats, because a new one costs two round trips. The value is
 #: below `ConnectionLimits.idle_s`, so that the server does not close a connection while a request is on its way.
 KEEPALIVE_S = 50.0
-#: The kernel closes an idle connection to a lost machine after nine seconds, so that no request waits for its whole
-#: timeout on that connection. The probes also preserve the mapping of a NAT router.
+#: The kernel closes an idle connection to a lost machine after nine seconds, so only a request that starts within that
+#: time can wait for its whole timeout. The probes also preserve the mapping of a NAT router.
 PROBE_OPTIONS = {"TCP_KEEPIDLE": 3, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}
 #: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
 _BYTES_ACKED = struct.Struct("=120xQ")

@@ -44,7 +44,8 @@ async def prepare_write(call: RequestContext, name: str, value: msgspec.Struct, 
     if isinstance(value, Artifacts) and value.copies_per_holder != Artifacts().copies_per_holder:
         warning = (
             f"copies_per_holder={value.copies_per_holder} has no effect, because a node sends a file to every node "
-            "that requests it; to limit a node's bandwidth, set its transfer_bytes_per_s"
+            f"that requests it; set it back to {Artifacts().copies_per_holder}, and limit a node's bandwidth with its "
+            "transfer_bytes_per_s"
         )
         return PreparedWrite(value, [warning])
     if not isinstance(value, GameConfig):

@@ -16,6 +16,7 @@ from executors.storage.node_watch import NodeWatch
 from ringrift_cluster.api.routes import artifacts as artifact_routes
 from statemachine.commands.artifacts import AddHolder
 from statemachine.queries import resolve_input
+from statemachine.replica import ReplicaStatus
 from statemachine.settings import Artifacts
 from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSite
 
@@ -57,17 +58,17 @@ async def test_simultaneous_downloads_take_turns_in_order(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(
-    ("extra_bytes", "turn_s", "interval_s"),
-    [(0, 3_600, 3_600), (1, 0, 3_600), (1, 3_600, 0)],
-    ids=["a small file needs no turn", "turns expire", "a waiting download advances"],
+    ("extra_bytes", "turn_s", "interval_s", "votes"),
+    [(0, 3_600, 3_600, True), (1, 0, 3_600, True), (1, 3_600, 0, True), (1, 3_600, 3_600, False)],
+    ids=["a small file needs no turn", "turns expire", "a waiting download advances", "only voters have turns"],
 )
 async def test_stalled_downloads_cannot_block_another(
-    site: StorageSite, monkeypatch: pytest.MonkeyPatch, extra_bytes: int, turn_s: int, interval_s: int
+    site: StorageSite, monkeypatch: pytest.MonkeyPatch, extra_bytes: int, turn_s: int, interval_s: int, votes: bool
 ) -> None:
     monkeypatch.setattr(limits, "MAX_TURN_S", turn_s)
     monkeypatch.setattr(artifact_routes, "WAITING_PIECE_INTERVAL_S", interval_s)
     voter, contents = site.node("voter", role="voter"), bytes(SMALL_FILE_BYTES + extra_bytes)
-    assert voter.services.replica.status().votes
+    monkeypatch.setattr(ReplicaStatus, "votes", votes)
     digest = voter.create_artifact(contents, "model")
     with contextlib.ExitStack() as stalled_uploads:
         for _ in range(50):

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import nullcontext
+from types import SimpleNamespace
+
 import pytest
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from executors.agent.artifacts.model_prefetch import list_models_to_prefetch, prefetch_models
 from statemachine.commands import Command
@@ -13,6 +17,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork4, PlaceWork
 from statemachine.origins import build_pipeline_origin
+from statemachine.schema.artifacts import STORE
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Input, Needs
 from tests.ringrift_cluster.small_files.test_prefetch import OPTIONS
@@ -83,3 +88,17 @@ async def test_the_model_of_another_config_is_not_prefetched(site: StorageSite) 
     site.node("worker")
     start_job(site, config="other")
     assert list_models_to_prefetch(site.cluster.state, "worker") == []
+
+
+async def test_a_model_that_only_the_bucket_has_is_prefetched(site: StorageSite) -> None:
+    async def stream_model() -> AsyncIterator[bytes]:
+        yield bytes(600)
+
+    bucket = SimpleNamespace(name=f"{STORE}bucket", open=lambda *_: nullcontext((0, stream_model())))
+    model = queue_selfplay_of_new_model(site)
+    worker = site.node("worker", options=OPTIONS, object_store=bucket)
+    start_job(site)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(site.cluster.state.artifacts, model, replace(site.artifact_row(model), holders=(bucket.name,)))
+        await prefetch_models(worker.storage._store, worker.storage._replica)
+    assert worker.blobs.digests() == {model}
