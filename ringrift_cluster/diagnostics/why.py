@@ -42,9 +42,10 @@ from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
+from statemachine.commands.origins import Creator, Purpose
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.origins import is_pipeline_item
+from statemachine.origins import get_item_origin, has_purpose, is_pipeline_item
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import SSH, Peer
@@ -92,7 +93,7 @@ class SchedulingExplainer:
         self._surveys: dict[tuple[str, NodeRequirements], NodeSurvey] = {}
         #: The refusals of the items that have no node restrictions.
         self._refusals: dict[NodeSurvey, _Refusal] = {}
-        self._occupied_by_urgent_work: dict[tuple[NodeSurvey, UrgencyKey, frozenset[str]], bool] = {}
+        self._occupied_by_urgent_work: dict[tuple[NodeSurvey, UrgencyKey, frozenset[str], bool], bool] = {}
 
     def _get_survey(self, item: Work) -> NodeSurvey:
         return self._get_survey_of_class(item.spec.work_type, item.spec.config, item.spec)
@@ -195,6 +196,7 @@ class SchedulingExplainer:
         """Check whether a pending item is delayed only by more urgent work.
 
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
+        The stages of the pipeline take turns, so all except training also give way to any job of the pipeline.
         """
         state, spec = self._state, item.spec
         if self._find_cluster_wide_obstacle() or self._find_item_obstacle(item):
@@ -208,14 +210,19 @@ class SchedulingExplainer:
         urgency = self._forecast.next_pass.balance.get_urgency_ignoring_shares(item)
         if self._forecast.expects_urgent_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
-        key = self._get_survey(item), urgency, frozenset(find_suspended_nodes(state, item))
+        takes_turns = is_pipeline_item(item) and not has_purpose(item, Purpose.TRAINING)
+        key = self._get_survey(item), urgency, frozenset(find_suspended_nodes(state, item)), takes_turns
         if key not in self._occupied_by_urgent_work:
             self._occupied_by_urgent_work[key] = self._are_nodes_occupied_by_more_urgent_work(*key)
         return self._occupied_by_urgent_work[key]
 
     def _are_nodes_occupied_by_more_urgent_work(
-        self, survey: NodeSurvey, urgency: UrgencyKey, suspended: frozenset[str]
+        self, survey: NodeSurvey, urgency: UrgencyKey, suspended: frozenset[str], takes_turns: bool
     ) -> bool:
+        def has_precedence(job: Job) -> bool:
+            is_pipeline_job = get_item_origin(self._state.work[job.work]).creator is Creator.PIPELINE
+            return (takes_turns and is_pipeline_job) or self._get_job_urgency_when_placed(job) < urgency
+
         allocator = get_node_cache(self._state).for_work
         capable_nodes = [
             peer
@@ -224,7 +231,7 @@ class SchedulingExplainer:
         ]
         for peer in capable_nodes:
             jobs = allocator.get_node_jobs(peer.peer)
-            if survey.has_capacity(peer, [job for job in jobs if self._get_job_urgency_when_placed(job) < urgency]):
+            if survey.has_capacity(peer, [job for job in jobs if has_precedence(job)]):
                 return False
         return bool(capable_nodes)
 

@@ -39,7 +39,7 @@ def main() -> int:
         if case.workload and first < last:
             print(f"minutes {first} to {last:.3g}: {format_figures(compute_figures(record, first, last))}")
     print(f"{count_promotions(record)} promotions in {minutes:.3g} minutes")
-    problems = [*list_missing_results(record, case), *list_needless_disturbances(record, case)]
+    problems = [*list_missing_results(record, case), *list_needless_disturbances(record)]
     print(*problems, f"{args.case}: {'FAILED' if problems else 'passed'}", sep="\n")
     if not problems and not args.keep:
         shutil.rmtree(folder)

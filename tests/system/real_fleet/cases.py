@@ -19,15 +19,11 @@ class Case(NamedTuple):
     workload: Workload | None = Workload()
     #: If set, the run ends early when it has this many promotions of trained models and games from every worker.
     until_promotions: int | None = None
-    #: The kind and the work type of each alert that the fleet's size justifies.
-    justified_alerts: tuple[tuple[str, str], ...] = ()
 
 
 SHORT_WORKLOAD = Workload(start_ms=1_000, game_ms=50, training_ms=5_000, model_bytes=500_000, state_bytes=500_000)
 CASES = {
-    # The first rating games wait for the only slot for over ten minutes.
-    "workers-1": Case(1, justified_alerts=(("stalled", "evaluation"),)),
-    **{f"workers-{count}": Case(count) for count in (10, 25, 50)},
+    **{f"workers-{count}": Case(count) for count in (1, 10, 25, 50)},
     "losses": Case(50, loss_every_s=120),
     "one-voter": Case(25, minutes=15, voters=1),
     "bucket": Case(25, minutes=15, has_bucket=True),

@@ -31,12 +31,11 @@ def list_missing_results(record: Record, case: Case) -> Iterator[str]:
         yield f"{promotions} trained models were promoted; expected {expected_promotions}"
 
 
-def list_needless_disturbances(record: Record, case: Case) -> Iterator[str]:
+def list_needless_disturbances(record: Record) -> Iterator[str]:
     lost_nodes = {name for name, rental in record.rentals.items() if rental.destroyed_s is not None}
     lost_jobs = {name for name, job in record.tables["jobs"].items() if job["peer"] in lost_nodes}
     for event in record.list_events(*DISTURBANCES):
         if {event["key"], event["detail"].get("job")}.isdisjoint(lost_nodes | lost_jobs):
             yield f"needless event: {event}"
     for alert in record.alerts:
-        if (alert["kind"], alert["work_type"]) not in case.justified_alerts:
-            yield f"needless alert: {alert}"
+        yield f"needless alert: {alert}"

@@ -78,4 +78,4 @@ def test_a_worker_without_a_result_and_a_missing_promotion_fail_the_run() -> Non
 def test_only_a_lost_machine_excuses_a_disturbance(kind: str, key: str, is_needless: bool) -> None:
     record = build_record()
     record.events.append({"kind": kind, "key": key, "detail": {}})
-    assert any(list_needless_disturbances(record, Case(3))) == is_needless
+    assert any(list_needless_disturbances(record)) == is_needless

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import asdict
 
 from ringrift_cluster.diagnostics.why import MAX_ITEMS
 from ringrift_cluster.monitoring.alerts.late_work import STARVED_FACTOR, find_late_work_alerts
@@ -10,8 +11,10 @@ from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
+from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats
-from statemachine.commands.work import CancelWork
+from statemachine.commands.work import AddWork4, CancelWork
+from statemachine.origins import build_pipeline_origin
 from statemachine.query_results import Alarm
 from statemachine.types import Beat, Input, Needs
 from tests.support.messages import numbers_in
@@ -76,6 +79,29 @@ def test_lower_priority_work_alerts_only_when_overdue() -> None:
     assert late(cluster) == ()
     assert late(cluster, STARVATION_THRESHOLD_MS - LATE_MS - 2_000) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
+
+
+@pytest.mark.parametrize(
+    ("running", "waiting", "has_early_alert"),
+    [
+        (("evaluation", Purpose.GATING), ("selfplay", Purpose.SELFPLAY), False),
+        (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.RATING), False),
+        (("evaluation", Purpose.GATING), ("training", Purpose.TRAINING), True),
+        (("evaluation", None), ("selfplay", Purpose.SELFPLAY), True),
+        (("selfplay", Purpose.SELFPLAY), ("evaluation", None), True),
+    ],
+)
+def test_the_stages_of_the_pipeline_take_turns_without_an_alert(
+    running: tuple[str, Purpose | None], waiting: tuple[str, Purpose | None], has_early_alert: bool
+) -> None:
+    def add_item(name: str, priority: int, work_type: str, purpose: Purpose | None) -> Step:
+        item = add_work(name, work_type, config=CONFIG, priority=priority)
+        return item if purpose is None else AddWork4(**asdict(item), origin=build_pipeline_origin(purpose))
+
+    cluster = given(define_game_config(), define_template(), join_node("a", slots=1), add_item("first", 50, *running))
+    cluster.apply_steps(assign_work("first", "a"), start_job("first"), add_item("second", 60, *waiting))
+    assert any(alert.work_type for alert in late(cluster)) is has_early_alert
+    assert waiting[0] in {alert.work_type for alert in late(cluster, STARVATION_THRESHOLD_MS - LATE_MS)}
 
 
 def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
