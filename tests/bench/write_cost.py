@@ -18,6 +18,7 @@ from tests.bench.cluster import single_adds
 from tests.bench.releases import CURRENT, alternate, measure_cpu_s, run_cluster, unpack_baseline
 from tests.bench.wire import closed_loop
 from tests.support.node_processes import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 #: Number of runnable items whose assignment is timed, and the time between them.
 PROBE_COUNT, PROBE_INTERVAL_S = 30, 0.23
@@ -40,6 +41,7 @@ async def measure_assignment_delays_ms(leader: NodeProcess, count: int) -> list[
             (await http.post("/work/add", json=item)).raise_for_status()
             await asyncio.sleep(PROBE_INTERVAL_S)
         await writer
+        wait_until(lambda: all(leader.get(f"/work/probe-{number}")["job"] for number in range(count)), "the jobs")
         views = [(await http.get(f"/work/probe-{number}")).raise_for_status().json() for number in range(count)]
     return [view["job"]["granted_at_ms"] - view["work"]["created_at_ms"] for view in views]
 
