@@ -165,9 +165,13 @@ def _count_jobs_worth_renting(state: State, key: str, job_games: float) -> int:
     The lead keeps the present machines busy during training, so it holds many consecutive jobs for each of them.
     """
     timings = state.timings.get(state.find_owner_of_sizes(key))
-    growth_factor = 1 if timings is None or timings.training is None else 2
+    measured_at_ms = timings.training.at_ms if timings is not None and timings.training is not None else 0
+    # Newer nodes do not count, or the fleet would double again after each boot, without a new measurement.
+    earlier_nodes = (name for name, node in state.peers.items() if node.joined_at_ms < measured_at_ms)
+    jobs = (state.jobs[job] for name in earlier_nodes for job in state.index.live_jobs_of(name))
+    earlier_jobs = sum(job.work_type == "selfplay" and job.config == key for job in jobs)
     initial_jobs = math.ceil(apply_sizes(state.stored_configs[key], None).selfplay.ahead_games / job_games)
-    return max(initial_jobs, growth_factor * state.index.count_live_jobs("selfplay", key))
+    return max(initial_jobs, state.index.count_live_jobs("selfplay", key), 2 * earlier_jobs)
 
 
 def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:

@@ -75,6 +75,16 @@ def test_the_lead_rents_few_machines_while_the_limit_of_the_trainer_is_unknown()
     assert max(demands_by_model_count[1]) <= 5 < max(demands_by_model_count[2]) <= 10
 
 
+def test_new_machines_justify_no_further_machines_before_the_next_training_job_ends() -> None:
+    simulation = start(slots=10)
+    state = simulation.state
+    simulation.run_until(lambda: len(state.models) == 2)
+    simulation.add_nodes(1, slots=10)
+    simulation.run_until(lambda: count_selfplay_jobs(simulation) > 14)
+    assert len(state.models) == 2
+    assert SelfplayDemand(state, Autoscaling(fill_budget=True), state.peers.values(), ()).jobs == {}
+
+
 def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
     simulation = start(slots=10, training_s=10**6)
     simulation.run_until(lambda: not count_selfplay_jobs(simulation), max_s=1_200)
