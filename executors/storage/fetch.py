@@ -72,10 +72,11 @@ class HolderBusyError(BlobError):
     """
 
     def __init__(self, response: httpx.Response) -> None:
-        super().__init__("the node cannot send the file yet")
         self.retry_after_s = _parse_retry_after_seconds(response)
         #: The number of bytes that the holder has fetched so far, or None if it has the file.
         self.fetched_bytes = _parse_fetched_bytes(response)
+        cause = "has reached its upload limit" if self.fetched_bytes is None else "is still fetching the file"
+        super().__init__(f"the node {cause}")
 
 
 def _parse_fetched_bytes(response: httpx.Response) -> int | None:

@@ -45,7 +45,7 @@ from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.origins import get_item_origin, has_purpose, is_pipeline_item
+from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import SSH, Peer
@@ -196,7 +196,7 @@ class SchedulingExplainer:
         """Check whether a pending item is delayed only by more urgent work.
 
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
-        The stages of the pipeline take turns, so all except training also give way to any job of the pipeline.
+        The pipeline's self-play, rating games and regression checks also take turns with any other job of the pipeline.
         """
         state, spec = self._state, item.spec
         if self._find_cluster_wide_obstacle() or self._find_item_obstacle(item):
@@ -210,7 +210,7 @@ class SchedulingExplainer:
         urgency = self._forecast.next_pass.balance.get_urgency_ignoring_shares(item)
         if self._forecast.expects_urgent_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
-        takes_turns = is_pipeline_item(item) and not has_purpose(item, Purpose.TRAINING)
+        takes_turns = get_item_origin(item).purpose in (Purpose.SELFPLAY, Purpose.RATING, Purpose.REGRESSION_CHECK)
         key = self._get_survey(item), urgency, frozenset(find_suspended_nodes(state, item)), takes_turns
         if key not in self._occupied_by_urgent_work:
             self._occupied_by_urgent_work[key] = self._are_nodes_occupied_by_more_urgent_work(*key)

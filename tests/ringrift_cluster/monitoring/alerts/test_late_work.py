@@ -87,6 +87,8 @@ def test_lower_priority_work_alerts_only_when_overdue() -> None:
         (("evaluation", Purpose.GATING), ("selfplay", Purpose.SELFPLAY), False),
         (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.RATING), False),
         (("evaluation", Purpose.GATING), ("training", Purpose.TRAINING), True),
+        (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.GATING), True),
+        (("selfplay", Purpose.SELFPLAY), ("initial", Purpose.INITIAL), True),
         (("evaluation", None), ("selfplay", Purpose.SELFPLAY), True),
         (("selfplay", Purpose.SELFPLAY), ("evaluation", None), True),
     ],
