@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from executors.text.natural_order import natural_sort_key
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.monitoring.bill import get_hourly_price_cents
@@ -38,7 +39,7 @@ class NodeTableCache:
         reasons = self._reasons.get(state, "", dict)
         if unexplained := [state.peers[name] for name in nodes if name not in reasons and name in state.peers]:
             explainer = SchedulingExplainer(state)
-            reasons.update({peer.peer: explainer.explain_node(peer).sentence for peer in unexplained})
+            reasons.update({peer.peer: explain_node(explainer, peer).sentence for peer in unexplained})
         return {name: reasons[name] for name in nodes if name in reasons}
 
 

@@ -13,6 +13,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Cu
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
+from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
@@ -109,7 +110,7 @@ def get_command_status(state: CurrentState, work_id: str, query: Query[View]) ->
     job = _find_current_job(state, item)
     explainer = SchedulingExplainer(state)
     why = explainer.explain_item(item)
-    lacks_only_capacity = item.status is WorkStatus.PENDING and why.reasons and not explainer.is_item_blocked(item)
+    lacks_only_capacity = item.status is WorkStatus.PENDING and why.reasons and not is_item_blocked(explainer, item)
     if lacks_only_capacity and not state.cluster.paused and (jobs := _list_competing_jobs(state, item)):
         why = replace(why, sentence=f"{why.sentence}; now running: {jobs}")
     if job is not None and (build := describe_build_job_waits_for(state, job)):

@@ -11,6 +11,7 @@ from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes
 from ringrift_cluster.protocol.peers import (
@@ -130,7 +131,7 @@ def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
         )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize_last_copies(state, peer_id, last_copies.last_copies_on_node(state, peer_id))
-    return PeerView(peer, jobs, SchedulingExplainer(state).explain_node(peer), copies)
+    return PeerView(peer, jobs, explain_node(SchedulingExplainer(state), peer), copies)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=declare_error_codes(Code.STALE_INCARNATION))

@@ -11,6 +11,7 @@ from ringrift_cluster.api.reads import read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
+from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
@@ -70,7 +71,7 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
         summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"
-        is_blocked = reasons.is_item_blocked(state.work[first_item])
+        is_blocked = is_item_blocked(reasons, state.work[first_item])
     else:
         summary = reasons.pipelines.explain_idle_stage(key, name).sentence
     # Keep only the first line of a job's error output, which summarizes the failure.

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
+from ringrift_cluster.diagnostics.waits import PrecedenceCheck
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
 from ringrift_cluster.monitoring.alerts.progress import find_stall
@@ -68,6 +69,7 @@ def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
 def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.count_live_jobs_by_type()
+    precedence = PrecedenceCheck(reasons)
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
     for work_type, _, group in state.index.groups():
@@ -75,7 +77,7 @@ def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> lis
         if item is None:
             continue
         counts[work_type] += group.counts[WorkStatus.PENDING]
-        if _is_overdue(state, item, reasons):
+        if _is_overdue(state, item, precedence):
             oldest = oldest_by_type.setdefault(work_type, item)
             if item.ready_at_ms < oldest.ready_at_ms:
                 oldest_by_type[work_type] = item
@@ -124,13 +126,13 @@ def _find_first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]
     return None
 
 
-def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
+def _is_overdue(state: State, item: Work, precedence: PrecedenceCheck) -> bool:
     """Return whether an item is overdue. An item that only yields to more urgent work may wait
     `STARVATION_THRESHOLD_MS` longer.
     """
     overdue_ms = state.now_ms - item.ready_at_ms - state.timing.alarm_after_ms
     return overdue_ms >= 0 and (
-        overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_delayed_only_by_more_urgent_work(item)
+        overdue_ms >= STARVATION_THRESHOLD_MS or not precedence.is_delayed_only_by_more_urgent_work(item)
     )
 
 

@@ -10,6 +10,7 @@ from itertools import islice
 from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.waits import has_idle_node, is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.accounting.usage import has_run_long_enough
@@ -58,14 +59,14 @@ def _has_test_just_been_superseded(state: State, key: str) -> bool:
 
 def _waits_for_its_turn(state: State, key: str, item: Work, stage: str, explainer: SchedulingExplainer) -> bool:
     """Return whether a queued item only waits for busy nodes. Other obstacles remain however busy the nodes are."""
-    if explainer.is_item_blocked(item) or (item.spec.work_type, key) in state.index.open_failures:
+    if is_item_blocked(explainer, item) or (item.spec.work_type, key) in state.index.open_failures:
         return False
     codes = {reason.code for reason in explainer.explain_item(item).reasons}
     if not codes or codes & _BRIEF_WAITS:
         return not _has_stage_failed(state, key, item.spec.work_type)
     # A user's item of any type can hold the unique name of training.
     is_stage = item.spec.work_type in state.configs()[key].stages
-    return not explainer.has_idle_node(key, item.spec.work_type if is_stage else stage)
+    return not has_idle_node(explainer, key, item.spec.work_type if is_stage else stage)
 
 
 def _find_latest_start_ms(state: State, key: str) -> int:

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
-from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.monitoring.alerts import availability, current
 from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
 from ringrift_cluster.monitoring.alerts.failing_tasks import find_failing_task_alerts
@@ -92,5 +92,5 @@ class AlertSummaryCache:
         return self._cache.get(state, "", lambda: self._build_summary(state))
 
     def _build_summary(self, state: State) -> AlertSummary:
-        stalled = _run_scheduler_query(lambda state: SchedulingExplainer(state).explain_stalled_queue(), state)
+        stalled = _run_scheduler_query(explain_stalled_queue, state)
         return AlertSummary(stalled, collect_active_alerts(state, self._extension_sources))

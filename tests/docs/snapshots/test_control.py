@@ -13,6 +13,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_mean_elo_of_runs
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance, explain_why_termination_is_blocked
 from ringrift_cluster.monitoring.alerts import trends
@@ -115,7 +116,7 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
         "starting": placed(join_node("a")),
     }
     reasons = {
-        case: SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"])
+        case: explain_node(SchedulingExplainer(cluster.state), cluster.state.peers["a"])
         for case, cluster in cases.items()
     }
     assert listing({case: why.sentence for case, why in reasons.items()}) == snapshot

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import asdict
 
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
@@ -56,7 +57,7 @@ def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, 
 @pytest.mark.parametrize("report", [STOPPING, "no shim"])
 def test_only_a_report_of_stopping_points_to_the_check_for_clones(report: str) -> None:
     cluster = given(define_template(), join_node("a", not_ready=report), add_work("w"))
-    node_explanation = SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"])
+    node_explanation = explain_node(SchedulingExplainer(cluster.state), cluster.state.peers["a"])
     assert [reason.code for reason in node_explanation.reasons] == ["not_ready"]
     for sentence in (node_explanation.sentence, explanation(cluster)):
         assert ("timing.suspect_after_ms" in sentence) == (report == STOPPING)

@@ -9,6 +9,7 @@ from ringrift_cluster.api.routes.admin import find_stale_jobs
 from ringrift_cluster.api.routes.work import get_work_item
 from ringrift_cluster.controllers.health.replacement import is_replacement_expected
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.waits import explain_stalled_queue, is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
 from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_wait_alerts
@@ -53,14 +54,14 @@ def test_a_replaced_job_holds_no_item(cluster: StateMachineCluster) -> None:
 
 def test_a_replaced_job_does_not_hide_a_stalled_queue(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(DrainPeer("b", True), DrainPeer("c", True))
-    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is not None
+    assert explain_stalled_queue(cluster.state) is not None
 
 
 def test_an_item_whose_job_has_returned_is_not_blocked(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(send_heartbeats("a"))
     explainer, item = SchedulingExplainer(cluster.state), cluster.state.work["w"]
     assert [reason.code for reason in explainer.explain_item(item).reasons] == ["job_returned"]
-    assert not explainer.is_item_blocked(item)
+    assert not is_item_blocked(explainer, item)
 
 
 def test_a_reinstated_job_is_the_first_job_of_its_item(cluster: StateMachineCluster) -> None:

@@ -14,7 +14,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics import node_survey
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
+from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.branches import BranchSpec, StartBranches
@@ -56,7 +58,7 @@ def why(cluster: StateMachineCluster | Fleet, work: str = "w1") -> Why:
 
 
 def idle(cluster: StateMachineCluster | Fleet, name: str = "a") -> Why:
-    return SchedulingExplainer(cluster.state).explain_node(cluster.state.peers[name])
+    return explain_node(SchedulingExplainer(cluster.state), cluster.state.peers[name])
 
 
 def reason(cluster: StateMachineCluster, work: str = "w1") -> tuple[str, str]:
@@ -95,7 +97,7 @@ def check(state: State) -> None:
         if row.status == "pending":
             assert bool(found.reasons) != (row.work in {command.work for command in commands}), (row, found)
     for peer in state.peers.values():
-        found = told.explain_node(peer)
+        found = explain_node(told, peer)
         assert bool(found.reasons) != (peer.peer in {command.peer for command in commands}), (peer, found)
 
 
@@ -307,17 +309,15 @@ def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
 
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster = given()
-    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
+    assert explain_stalled_queue(cluster.state) is None
     cluster.apply_steps(add_claimable_work("w1"))
-    found = SchedulingExplainer(cluster.state).explain_stalled_queue()
+    found = explain_stalled_queue(cluster.state)
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
     cluster.apply_steps(add_work("w2"), claim_work("c1"))
-    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
+    assert explain_stalled_queue(cluster.state) is None
     for before in ((), (add_claimable_work("w0"),)):
-        assert SchedulingExplainer(placed(join_node("a"), *before).state).explain_stalled_queue() is None, (
-            "one starts in a moment"
-        )
+        assert explain_stalled_queue(placed(join_node("a"), *before).state) is None, "one starts in a moment"
 
 
 def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:

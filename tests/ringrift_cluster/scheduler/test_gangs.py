@@ -7,6 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
@@ -111,7 +112,7 @@ def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> Non
     assert place_work(cluster.state) == []
     assert codes(cluster, "w") == {"room_kept"}
     assert [
-        reason.code for reason in SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"]).reasons
+        reason.code for reason in explain_node(SchedulingExplainer(cluster.state), cluster.state.peers["a"]).reasons
     ] == ["room_kept"]
     finish(cluster, cluster.job("old"))
     schedule(cluster)
@@ -194,7 +195,7 @@ def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
     )
     assert "east" in why(cluster, "w").sentence
     assert codes(cluster, "w") == {"gpu"}
-    assert SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"]).reasons[0].code == "gang"
+    assert explain_node(SchedulingExplainer(cluster.state), cluster.state.peers["a"]).reasons[0].code == "gang"
     finish(cluster, cluster.job("old"))
     schedule(cluster)
     first, second = latest_members(cluster, "w")

@@ -7,6 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS
 from ringrift_cluster.scheduler.placement import place_work
@@ -131,7 +132,7 @@ def test_a_reservation_leaves_other_resources_free_and_is_explained():
     large, small, idle = (
         reasons.explain_item(work["large"]),
         reasons.explain_item(work["s4"]),
-        reasons.explain_node(cluster.state.peers["n0"]),
+        explain_node(reasons, cluster.state.peers["n0"]),
     )
     assert [why.reasons[0].code for why in (large, small, idle)] == ["room_kept"] * 3
     assert "s1.1" in large.sentence

@@ -8,6 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.selfplay_fleet import measure_selfplay_fleets
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
+from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from ringrift_cluster.scheduler.node_cache import CACHE_TTL_MS
@@ -57,13 +59,13 @@ def test_a_burst_waits_instead_of_keeping_paid_machines(gpu: str, work_type: str
     explainer = SchedulingExplainer(pipeline.state)
     last_item = list(pipeline.state.work.values())[-1]
     assert "surplus" in {reason.code for reason in explainer.explain_item(last_item).reasons}
-    assert explainer.explain_node(pipeline.state.peers["f"]).reasons[0].code == "surplus"
+    assert explain_node(explainer, pipeline.state.peers["f"]).reasons[0].code == "surplus"
 
 
 def test_an_unrelated_waiting_item_does_not_hide_that_a_machine_is_surplus() -> None:
     pipeline = build_rented_fleet()
     pipeline.cluster.apply_steps(sm.add_work("large", needs=replace(pipeline.needs, gpus=8)))
-    explanation = SchedulingExplainer(pipeline.state).explain_node(pipeline.state.peers["f"])
+    explanation = explain_node(SchedulingExplainer(pipeline.state), pipeline.state.peers["f"])
     assert explanation.reasons[0].code == "surplus"
 
 
@@ -71,7 +73,7 @@ def test_a_surplus_machine_is_no_sign_of_a_stall() -> None:
     pipeline = build_rented_fleet()
     for name in "abc":
         pipeline.start("evaluation", name)
-    assert not SchedulingExplainer(pipeline.state).has_idle_node(sm.CONFIG, "selfplay")
+    assert not has_idle_node(SchedulingExplainer(pipeline.state), sm.CONFIG, "selfplay")
 
 
 def test_a_burst_uses_free_surplus_machines_in_order() -> None:

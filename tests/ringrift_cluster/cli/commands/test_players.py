@@ -17,6 +17,7 @@ from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.admission.versions import find_versions_to_keep
 from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.projects import git_revisions, manifest
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
@@ -178,7 +179,7 @@ def test_why_names_the_limit_of_a_short_test(test: Any) -> None:
     arena.control()
     state = arena.cluster.state
     assert "test_limit" in [
-        reason.code for reason in SchedulingExplainer(state).explain_node(state.peers["n0"]).reasons
+        reason.code for reason in explain_node(SchedulingExplainer(state), state.peers["n0"]).reasons
     ]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from statemachine import queries
@@ -56,7 +56,7 @@ def test_held_items_raise_no_alert_and_cause_no_rental():
     fleet.apply(*map(PauseConfig, fleet.state.configs()))
     assert not find_late_work_alerts(fleet.state)
     assert not group_pending_items_into_demands(fleet.state)
-    assert SchedulingExplainer(fleet.state).explain_stalled_queue() is None
+    assert explain_stalled_queue(fleet.state) is None
     fleet.apply(*map(ResumeConfig, fleet.state.configs()))
     assert not find_late_work_alerts(fleet.state)
     assert group_pending_items_into_demands(fleet.state)

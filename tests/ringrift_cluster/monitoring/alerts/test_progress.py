@@ -13,6 +13,8 @@ from ringrift_cluster.controllers.training import train
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics import node_survey
+from ringrift_cluster.diagnostics.idle_nodes import explain_node
+from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
@@ -220,8 +222,8 @@ def test_other_work_on_all_nodes_neither_ends_the_alert_nor_hides_the_obstacle(f
     stall_training(fleet)
     occupy_all_slots(fleet)
     explainer = SchedulingExplainer(fleet.state)
-    assert not explainer.has_idle_node(CONFIG, "selfplay")
-    assert find_alert(fleet).reasons[0].detail in explainer.explain_node(fleet.state.peers["node-0"]).sentence
+    assert not has_idle_node(explainer, CONFIG, "selfplay")
+    assert find_alert(fleet).reasons[0].detail in explain_node(explainer, fleet.state.peers["node-0"]).sentence
 
 
 @pytest.mark.parametrize(("cpu_slots", "is_stalled"), [(8, False), (9, True)])
@@ -266,4 +268,4 @@ def test_a_busy_node_that_the_config_has_reserved_is_not_idle() -> None:
     explainer = SchedulingExplainer(fleet.state)
     (training,) = explainer.pipelines.list_first_queued_items(CONFIG, "training")
     assert [reason.code for reason in explainer.explain_item(training).reasons] == ["room_kept"]
-    assert not explainer.has_idle_node(CONFIG, "selfplay")
+    assert not has_idle_node(explainer, CONFIG, "selfplay")
