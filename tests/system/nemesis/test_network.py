@@ -36,12 +36,15 @@ def start_program(cleanup: contextlib.ExitStack, *command: str) -> subprocess.Po
 
 
 @pytest.mark.parametrize(
-    ("owner_program", "has_ended", "name_start", "is_removed"),
+    ("owner_program", "has_ended", "name_pattern", "is_removed"),
     [
-        pytest.param(PYTHON_SCRIPT, True, "", True, id="ended run"),
-        pytest.param(OTHER_PROGRAM, False, "", True, id="reused process ID"),
-        pytest.param(PYTHON_SCRIPT, False, "", False, id="running script"),
-        pytest.param(PYTHON_SCRIPT, True, "other-", False, id="another name"),
+        pytest.param(PYTHON_SCRIPT, True, "{}", True, id="ended run"),
+        pytest.param(OTHER_PROGRAM, False, "{}", True, id="reused process ID"),
+        pytest.param(PYTHON_SCRIPT, False, "{}", False, id="running script"),
+        pytest.param((*OTHER_PROGRAM, "pytest"), False, "{}", False, id="running pytest"),
+        pytest.param((*OTHER_PROGRAM, "execnet"), False, "{}", False, id="running pytest worker"),
+        pytest.param(PYTHON_SCRIPT, True, "other-{}", False, id="another prefix"),
+        pytest.param(PYTHON_SCRIPT, True, "{}x", False, id="another suffix"),
     ],
 )
 def test_the_sweep_removes_only_the_resources_of_ended_runs(
@@ -49,11 +52,11 @@ def test_the_sweep_removes_only_the_resources_of_ended_runs(
     tmp_path: Path,
     owner_program: tuple[str, ...],
     has_ended: bool,
-    name_start: str,
+    name_pattern: str,
     is_removed: bool,
 ) -> None:
     owner = start_program(cleanup, *owner_program)
-    name = f"{name_start}{network.PREFIX}-{owner.pid}"
+    name = name_pattern.format(f"{network.PREFIX}-{owner.pid}")
     namespace = network.NETNS / f"{name}-host"
     subprocess.run(["ip", "netns", "add", namespace.name], check=True)
     cleanup.callback(subprocess.run, ["ip", "netns", "del", namespace.name], capture_output=True)
@@ -68,3 +71,18 @@ def test_the_sweep_removes_only_the_resources_of_ended_runs(
     node.communicate()
     was_killed = node.returncode == -signal.SIGKILL
     assert (was_killed, not namespace.exists(), not tmp_path.is_mount()) == (is_removed,) * 3
+
+
+@pytest.mark.usefixtures("cleanup")
+def test_a_process_survives_the_sweep_of_its_own_namespace() -> None:
+    program = f"""
+import os, subprocess
+from tests.system.nemesis import network
+network.PREFIX = {network.PREFIX!r}
+namespace = network.NETNS / f"{{network.PREFIX}}-{{os.getpid()}}-host"
+subprocess.run(["ip", "netns", "add", namespace.name], check=True)
+network.enter(namespace)
+network.sweep()
+assert not namespace.exists()
+"""
+    assert subprocess.run([sys.executable, "-c", program], cwd=network.ROOT).returncode == 0
