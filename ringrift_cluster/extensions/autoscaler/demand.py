@@ -167,11 +167,17 @@ def _count_jobs_worth_renting(state: State, key: str, job_games: float) -> int:
     timings = state.timings.get(state.find_owner_of_sizes(key))
     measured_at_ms = timings.training.at_ms if timings is not None and timings.training is not None else 0
     # Newer nodes do not count, or the fleet would double again after each boot, without a new measurement.
-    earlier_nodes = (name for name, node in state.peers.items() if node.joined_at_ms < measured_at_ms)
-    jobs = (state.jobs[job] for name in earlier_nodes for job in state.index.live_jobs_of(name))
-    earlier_jobs = sum(job.work_type == "selfplay" and job.config == key for job in jobs)
+    earlier_nodes = (node for node in state.peers.values() if node.joined_at_ms < measured_at_ms)
+    # The jobs of a departing node have no capacity, so they would cause another rental after each boot.
+    staying_nodes = (node for node in state.peers.values() if not node.draining and node.status is not PeerStatus.DEAD)
     initial_jobs = math.ceil(apply_sizes(state.stored_configs[key], None).selfplay.ahead_games / job_games)
-    return max(initial_jobs, state.index.count_live_jobs("selfplay", key), 2 * earlier_jobs)
+    current_jobs = _count_selfplay_jobs(state, key, staying_nodes)
+    return max(initial_jobs, current_jobs, 2 * _count_selfplay_jobs(state, key, earlier_nodes))
+
+
+def _count_selfplay_jobs(state: State, key: str, nodes: Iterable[Peer]) -> int:
+    jobs = (state.jobs[name] for node in nodes for name in state.index.live_jobs_of(node.peer))
+    return sum(job.work_type == "selfplay" and job.config == key for job in jobs)
 
 
 def _add_jobs_of_deeper_searches(state: State, jobs_by_config: Mapping[str, float]) -> dict[str, float]:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.training import sizing
 from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
+from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
@@ -83,6 +84,19 @@ def test_new_machines_justify_no_further_machines_before_the_next_training_job_e
     simulation.run_until(lambda: count_selfplay_jobs(simulation) > 14)
     assert len(state.models) == 2
     assert SelfplayDemand(state, Autoscaling(fill_budget=True), state.peers.values(), ()).jobs == {}
+
+
+@pytest.mark.parametrize("departure", [{"draining": True}, {"status": PeerStatus.DEAD}])
+def test_the_jobs_of_a_departing_node_do_not_enlarge_the_fleet(departure: dict[str, object]) -> None:
+    simulation = start(slots=10)
+    state = simulation.state
+    simulation.run_until(lambda: len(state.models) == 2)
+    simulation.add_nodes(3, slots=10)
+    simulation.run_until(lambda: count_selfplay_jobs(simulation) > 34)
+    *staying_nodes, departing_node = state.peers.values()
+    state.peers[departing_node.peer] = replace(departing_node, **departure)
+    assert len(state.models) == 2
+    assert SelfplayDemand(state, Autoscaling(fill_budget=True), staying_nodes, ()).jobs == {}
 
 
 def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
