@@ -25,6 +25,8 @@ from statemachine.state import State
 
 #: The codes of the obstacles that apply to all nodes and do not end by themselves.
 BLOCKING_OBSTACLES = ("placement_off", "input_unserved", "dependency_missing")
+#: The pipeline's items whose delay does not hold up a config.
+TURN_TAKING_PURPOSES = (Purpose.SELFPLAY, Purpose.RATING, Purpose.REGRESSION_CHECK, Purpose.AUDIT)
 
 
 def explain_stalled_queue(state: State) -> Why | None:
@@ -107,7 +109,7 @@ class PrecedenceCheck:
         """Check whether a pending item is delayed only by more urgent work.
 
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
-        The pipeline's self-play, rating games and regression checks also take turns with any other job of the pipeline.
+        An item with one of the `TURN_TAKING_PURPOSES` also gives way to any other job of the pipeline.
         """
         state, spec = self._state, item.spec
         if self._explainer.find_cluster_wide_obstacle() or self._explainer.find_item_obstacle(item):
@@ -121,7 +123,7 @@ class PrecedenceCheck:
         urgency = self._forecast.next_pass.balance.get_urgency_ignoring_shares(item)
         if self._forecast.expects_urgent_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
-        takes_turns = get_item_origin(item).purpose in (Purpose.SELFPLAY, Purpose.RATING, Purpose.REGRESSION_CHECK)
+        takes_turns = get_item_origin(item).purpose in TURN_TAKING_PURPOSES
         key = self._explainer.get_survey(item), urgency, frozenset(find_suspended_nodes(state, item)), takes_turns
         if key not in self._occupied_by_urgent_work:
             self._occupied_by_urgent_work[key] = self._are_nodes_occupied_by_more_urgent_work(*key)

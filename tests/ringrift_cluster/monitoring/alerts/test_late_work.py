@@ -86,6 +86,9 @@ def test_lower_priority_work_alerts_only_when_overdue() -> None:
     [
         (("evaluation", Purpose.GATING), ("selfplay", Purpose.SELFPLAY), False),
         (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.RATING), False),
+        (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.REGRESSION_CHECK), False),
+        (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.CALIBRATION), True),
+        (("selfplay", Purpose.SELFPLAY), ("audit", Purpose.AUDIT), False),
         (("evaluation", Purpose.GATING), ("training", Purpose.TRAINING), True),
         (("selfplay", Purpose.SELFPLAY), ("evaluation", Purpose.GATING), True),
         (("selfplay", Purpose.SELFPLAY), ("initial", Purpose.INITIAL), True),
