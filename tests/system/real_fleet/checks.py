@@ -37,5 +37,8 @@ def list_needless_disturbances(record: Record) -> Iterator[str]:
     for event in record.list_events(*DISTURBANCES):
         if {event["key"], event["detail"].get("job")}.isdisjoint(lost_nodes | lost_jobs):
             yield f"needless event: {event}"
+    # A download fills the buffer of a slow link, whose delay then interrupts the worker's replication stream.
+    slow_count = sum(rental.has_slow_link for rental in record.rentals.values())
     for alert in record.alerts:
-        yield f"needless alert: {alert}"
+        if alert["kind"] != "not_ready" or alert["count"] > slow_count:
+            yield f"needless alert: {alert}"

@@ -29,6 +29,8 @@ BUCKET, BUCKET_PORT = "bucket", 9000
 DISK_BYTES = 200 << 30
 #: More simultaneous starts would take so much of the shared cores that the voters time out.
 STARTS_AT_ONCE = 10
+#: A usual buffer would hold only two packets of a slow link.
+SLOW_LINK_BUFFER_MS = 2_000
 
 
 class RentedWorker(NodeProcess):
@@ -90,6 +92,11 @@ class Fleet:
 
     def _have_workers_joined(self) -> bool:
         return set(self.list_workers()) <= {row["peer"] for row in self.voter.get("/peers")["peers"]}
+
+    def slow_down_link(self, name: str, bytes_per_s: int) -> None:
+        mbit = 8e-6 * bytes_per_s
+        self.network.limit_bandwidth(name, mbit, mbit, SLOW_LINK_BUFFER_MS)
+        self.rentals[name].has_slow_link = True
 
     def destroy_worker(self, name: str) -> None:
         """Remove a machine without notice. The link is cut first, so that no connection closes."""

@@ -12,6 +12,7 @@ class Rental(Struct):
 
     started_s: float
     destroyed_s: float | None = None
+    has_slow_link: bool = False
 
 
 class ProgramRun(Struct):

@@ -20,8 +20,6 @@ from tests.system.real_fleet.wide_area import SCALE
 from tests.system.real_fleet.workload import write_project
 
 POLL_S, REQUEST_TIMEOUT_S = 5.0, 60.0
-#: A usual buffer would hold only two packets of a slow link.
-SLOW_LINK_BUFFER_MS = 2_000
 
 
 class Observer:
@@ -63,8 +61,7 @@ def run_case(folder: Path, case: Case, seed: int) -> Record:
     with open_fleet(folder, case.voters, case.workers + loss_count, has_bucket=case.has_bucket, scale=scale) as fleet:
         fleet.join_workers(case.workers)
         if case.slow_link_bytes_per_s:
-            mbit = 8e-6 * case.slow_link_bytes_per_s
-            fleet.network.limit_bandwidth(fleet.list_workers()[0], mbit, mbit, SLOW_LINK_BUFFER_MS)
+            fleet.slow_down_link(fleet.list_workers()[0], case.slow_link_bytes_per_s)
         project = folder / "project"
         if case.workload:
             write_project(project, case.workload, case.configs)

@@ -79,3 +79,21 @@ def test_only_a_lost_machine_excuses_a_disturbance(kind: str, key: str, is_needl
     record = build_record()
     record.events.append({"kind": kind, "key": key, "detail": {}})
     assert any(list_needless_disturbances(record)) == is_needless
+
+
+@pytest.mark.parametrize(
+    ("has_slow_link", "kind", "count", "is_needless"),
+    [
+        (True, "not_ready", 1, False),
+        (True, "not_ready", 2, True),
+        (True, "stalled", 1, True),
+        (False, "not_ready", 1, True),
+    ],
+)
+def test_a_slow_link_excuses_only_the_alert_that_its_worker_is_not_ready(
+    has_slow_link: bool, kind: str, count: int, is_needless: bool
+) -> None:
+    record = build_record()
+    next(iter(record.rentals.values())).has_slow_link = has_slow_link
+    record.alerts.append({"kind": kind, "count": count})
+    assert any(list_needless_disturbances(record)) == is_needless
