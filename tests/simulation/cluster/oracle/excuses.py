@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.query_results import Alarm
+from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.schema.work import Work
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
@@ -44,12 +45,16 @@ def _is_champion_unreachable(world: World, key: str) -> bool:
 
 def is_delayed_by_refused_models(world: World, key: str) -> bool:
     state = world.state
-    models = (state.models[digest] for _, digest in reversed(state.index.models.get(key, ())))
-    refused_models = list(takewhile(lambda model: model.evidence and model.evidence.kind == "validation", models))
+    models = [state.models[digest] for _, digest in reversed(state.index.models.get(key, ()))]
+    # The delay starts with the newest model, whose check may be undecided.
+    decided_models = dropwhile(lambda model: model.status is ModelStatus.CANDIDATE, models)
+    refused_models = list(
+        takewhile(lambda model: model.evidence and model.evidence.kind == "validation", decided_models)
+    )
     delay_ms = REFUSAL_DELAYS_MS.get(min(len(refused_models), max(REFUSAL_DELAYS_MS)))
     if delay_ms is None or not state.configs()[key].training.is_independent:
         return False
-    return state.now_ms - refused_models[0].created_at_ms <= delay_ms
+    return state.now_ms - models[0].created_at_ms <= delay_ms
 
 
 def is_about_config(alert: Alarm, key: str) -> bool:

@@ -19,7 +19,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.models.training_line import get_training_lines
+from statemachine.models.training_line import get_training_lines, has_model
 from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.gauntlets import Gauntlet
@@ -322,13 +322,14 @@ class TrainingOracle:
             self._unplaced_states.add(self._programs.weights[digest].state)
 
     def _extend_earlier_line(self, digest: str) -> None:
-        """Accept a recovered model in the replaced line of its parent, to which a rollback can return."""
+        """Accept a recovered model in a replaced line, to which a rollback can return."""
         key, weights = self._world.state.models[digest].config, self._programs.weights[digest]
-        stored_models = {step.model for line in get_training_lines(self._world.state, key)[1:] for step in line}
-        if digest not in stored_models or self._lines[key].find_line(digest):
+        stored_lines = [line for line in get_training_lines(self._world.state, key)[1:] if has_model(line, digest)]
+        if not stored_lines or self._lines[key].find_line(digest):
             return
         for line in self._lines[key].lines[1:]:
-            if weights.parent in line.models:
+            # The model of a network switch that the restore undid has its parent in a branch.
+            if weights.parent in line.models or line.first_model == stored_lines[0][-1].model:
                 line.models.add(digest)
                 self._unplaced_states.add(weights.state)
 
