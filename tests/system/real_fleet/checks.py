@@ -38,7 +38,8 @@ def list_needless_disturbances(record: Record) -> Iterator[str]:
         if {event["key"], event["detail"].get("job")}.isdisjoint(lost_nodes | lost_jobs):
             yield f"needless event: {event}"
     # A download fills the buffer of a slow link, whose delay then interrupts the worker's replication stream.
-    slow_count = sum(rental.has_slow_link for rental in record.rentals.values())
+    slow_labels = {f"{name}:" for name, rental in record.rentals.items() if rental.has_slow_link}
     for alert in record.alerts:
-        if alert["kind"] != "not_ready" or alert["count"] > slow_count:
+        names_slow_worker = not slow_labels.isdisjoint(alert["sentence"].split())
+        if not (alert["kind"] == "not_ready" and alert["count"] == 1 and names_slow_worker):
             yield f"needless alert: {alert}"

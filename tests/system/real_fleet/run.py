@@ -41,8 +41,8 @@ class Observer:
         status = self._fleet.voter.get("/status", REQUEST_TIMEOUT_S)
         # The cluster's clock advances only with log entries, so the least outdated reading is the best.
         record.clock_origin_s = min(record.clock_origin_s, time.time() - status["clock_ms"] / 1000)
-        known_alerts = {(alert["kind"], alert["config"]) for alert in record.alerts}
-        record.alerts += [alert for alert in status["alarms"] if (alert["kind"], alert["config"]) not in known_alerts]
+        known_sentences = {alert["sentence"] for alert in record.alerts}
+        record.alerts += [alert for alert in status["alarms"] if alert["sentence"] not in known_sentences]
         if events := self._read_events(since=self._event_seq):
             record.events += events
             self._event_seq = events[-1]["seq"]

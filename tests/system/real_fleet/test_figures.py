@@ -82,18 +82,18 @@ def test_only_a_lost_machine_excuses_a_disturbance(kind: str, key: str, is_needl
 
 
 @pytest.mark.parametrize(
-    ("has_slow_link", "kind", "count", "is_needless"),
+    ("kind", "node", "count", "is_needless"),
     [
-        (True, "not_ready", 1, False),
-        (True, "not_ready", 2, True),
-        (True, "stalled", 1, True),
-        (False, "not_ready", 1, True),
+        ("not_ready", "w1", 1, False),
+        ("not_ready", "w1", 2, True),
+        ("not_ready", "w11", 1, True),
+        ("stalled", "w1", 1, True),
     ],
 )
 def test_a_slow_link_excuses_only_the_alert_that_its_worker_is_not_ready(
-    has_slow_link: bool, kind: str, count: int, is_needless: bool
+    kind: str, node: str, count: int, is_needless: bool
 ) -> None:
     record = build_record()
-    next(iter(record.rentals.values())).has_slow_link = has_slow_link
-    record.alerts.append({"kind": kind, "count": count})
+    record.rentals["w1"].has_slow_link = True
+    record.alerts.append({"kind": kind, "count": count, "sentence": f"problem: {node}: reason"})
     assert any(list_needless_disturbances(record)) == is_needless
