@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterable
 from itertools import dropwhile, takewhile
 
+from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.query_results import Alarm
-from statemachine.schema.models import ModelStatus
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.schema.work import Work
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
@@ -46,13 +47,17 @@ def _is_champion_unreachable(world: World, key: str) -> bool:
 def is_delayed_by_refused_models(world: World, key: str) -> bool:
     state = world.state
     models = [state.models[digest] for _, digest in reversed(state.index.models.get(key, ()))]
+    config = state.configs()[key]
+
+    def is_undecided(model: Model) -> bool:
+        is_candidate = model.status is ModelStatus.CANDIDATE
+        return is_candidate and explain_baseline_check_failure(state, key, config, model.digest) != ""
+
     # The delay starts with the newest model, whose check may be undecided.
-    decided_models = dropwhile(lambda model: model.status is ModelStatus.CANDIDATE, models)
-    refused_models = list(
-        takewhile(lambda model: model.evidence and model.evidence.kind == "validation", decided_models)
-    )
+    decided = dropwhile(is_undecided, models)
+    refused_models = list(takewhile(lambda model: model.evidence and model.evidence.kind == "validation", decided))
     delay_ms = REFUSAL_DELAYS_MS.get(min(len(refused_models), max(REFUSAL_DELAYS_MS)))
-    if delay_ms is None or not state.configs()[key].training.is_independent:
+    if delay_ms is None or not config.training.is_independent:
         return False
     return state.now_ms - models[0].created_at_ms <= delay_ms
 
