@@ -204,7 +204,7 @@ def _is_peer_responsive(voter: Voter, peer: str, now: float) -> bool:
 
 
 def _is_peer_response_overdue(voter: Voter, peer: str, now: float) -> bool:
-    return now - voter.raft.last_response_times.get(peer, 0.0) > 2 * voter.timing.election_min_s
+    return now - voter.raft.last_response_times.get(peer, 0.0) > voter.timing.silent_after_s
 
 
 def _has_committed_in_current_term(voter: Voter) -> bool:

@@ -30,6 +30,11 @@ class RaftTiming:
     #: Timeout for the barrier entry of a linearizable read.
     barrier_s: float = 5.0
 
+    @property
+    def silent_after_s(self) -> float:
+        """When the leader reports a voter as silent. On a distant link, one lost packet can take `election_min_s`."""
+        return 2 * self.election_min_s
+
 
 WIDE = RaftTiming(heartbeat_s=0.2, election_min_s=1.5, election_max_s=3.0)
 

@@ -107,7 +107,7 @@ def find_reachable_voters(voter: Voter, now: float) -> tuple[str, ...]:
     """Return the reachable voters: on the leader, those that responded recently, and otherwise the connected ones."""
     reachable = voter.connected_peers
     if voter.raft.role == LEADER:
-        cutoff = now - voter.timing.election_min_s
+        cutoff = now - voter.timing.silent_after_s
         reachable = {peer for peer, at in voter.raft.last_response_times.items() if at > cutoff}
     return tuple(sorted({voter.node_id, *reachable}.intersection(voter.membership.voters)))
 

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.25
 #: A voter is disconnected if it is silent in this many consecutive polls.
-SILENT_POLLS = 6
+SILENT_POLLS = 4
 #: A voter stays disconnected for this many further polls unless it rejoins, which limits how often it can flap.
 RECOVERY_POLLS = 20
 #: A leader that has not heard from a quorum for this long is probably stalled itself.

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
+from types import SimpleNamespace
 
 import pytest
 
-from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumOutageLogger
+from ringrift_cluster.raft.options import WIDE, RaftTiming
+from ringrift_cluster.raft.pysyncobj_adapter import LEADER
+from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumOutageLogger, find_reachable_voters
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions
 
@@ -68,3 +71,15 @@ def test_joining_node_does_not_report_a_missing_leader(caplog: pytest.LogCapture
     replica.override_status(role="learner", leader_id=None)
     log.log_outages_and_recoveries(replica.status(), LATE_S)
     assert said(caplog) == []
+
+
+@pytest.mark.parametrize(("timing", "delayed_s", "silent_s"), [(RaftTiming(), 0.9, 1.1), (WIDE, 2.9, 3.1)])
+def test_a_delayed_response_is_not_silence(timing: RaftTiming, delayed_s: float, silent_s: float) -> None:
+    leader = SimpleNamespace(
+        node_id="a",
+        timing=timing,
+        connected_peers={"b", "c"},
+        membership=SimpleNamespace(voters=("a", "b", "c")),
+        raft=SimpleNamespace(role=LEADER, last_response_times={"b": 100 - delayed_s, "c": 100 - silent_s}),
+    )
+    assert find_reachable_voters(leader, 100) == ("a", "b")
