@@ -1,6 +1,6 @@
 """Records in the cluster state which voters the leader cannot reach.
 
-Raft notices a lost voter within a second, long before the voter misses a heartbeat. The agent of an SSH host runs on
+Raft notices a lost voter within seconds, long before the voter misses a heartbeat. The agent of an SSH host runs on
 the host's gateway, so the host is disconnected together with its gateway.
 """
 
