@@ -32,7 +32,7 @@ class RaftTiming:
 
     @property
     def silent_after_s(self) -> float:
-        """When the leader reports a voter as silent. On a distant link, one lost packet can take `election_min_s`."""
+        """When the leader reports a voter as silent. A healthy, distant voter can exceed `election_min_s`."""
         return 2 * self.election_min_s
 
 
