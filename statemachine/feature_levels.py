@@ -375,3 +375,5 @@ GANG_EXCUSES = 7
 VOTER_BUCKET_UPLOADS = 8
 #: Every node checks the intended receiver of a chunk, so a small output is uploaded without a preceding request.
 SINGLE_REQUEST_UPLOADS = 8
+#: A setting can be three times as long, so that `rentals` holds the records of about 700 existing machines.
+LARGE_SETTINGS = 8
