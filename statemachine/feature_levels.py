@@ -377,3 +377,5 @@ VOTER_BUCKET_UPLOADS = 8
 SINGLE_REQUEST_UPLOADS = 8
 #: A setting can be three times as long, so that `rentals` holds the records of about 700 existing machines.
 LARGE_SETTINGS = 8
+#: A full token table drops the ended tokens of any machine, and not only those of ephemeral nodes.
+MACHINE_TOKEN_EVICTION = 8

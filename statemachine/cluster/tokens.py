@@ -1,7 +1,7 @@
 """State transitions of API tokens.
 
     valid -> ended      the token was revoked or expired, or its node was removed or did not register in time
-    ended -> deleted    after the retention period; until then, requests are rejected with the reason
+    ended -> deleted    after the retention period, or to make room; until then, requests are rejected with the reason
 
 The state contains only the SHA-256 digest of a secret. Secrets are 256 random bits, so the hash needs no salt.
 """
@@ -18,7 +18,7 @@ from statemachine.commands.tokens import (
     RevokeToken,
 )
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import REGISTRATION_DEADLINES, SORTED_TOKEN_REVOCATION
+from statemachine.feature_levels import MACHINE_TOKEN_EVICTION, REGISTRATION_DEADLINES, SORTED_TOKEN_REVOCATION
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.transitions import handles
@@ -86,16 +86,21 @@ def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
     is_resumed = existing is not None and (existing.ended, existing.sha256) == (NODE_NOT_REGISTERED, row.sha256)
     if row.sha256 in txn.state.index.tokens and not (is_resumed and row.bought_with):
         raise Refused(Code.CONFLICT, f"token {row.name!r} has the same secret as another token; generate a new secret")
-    if len(txn.tokens) >= txn.state.limits.tokens and not _evict_oldest_ended_ephemeral_token(txn):
+    if len(txn.tokens) >= txn.state.limits.tokens and not _evict_oldest_ended_machine_token(txn):
         raise Refused(Code.LIMIT, f"too many tokens ({len(txn.tokens)}); revoke some, or raise limits.tokens")
     txn.tokens.put(row.name, row)
     txn.emit("TokenCreated", row.name, scope=row.scope, peer=row.peer, bought_with=row.bought_with)
     return {"name": row.name, "expires_at_ms": row.expires_at_ms}
 
 
-def _evict_oldest_ended_ephemeral_token(txn: Txn) -> bool:
-    """Delete the ephemeral token that ended first, so that short-lived nodes cannot fill the table."""
-    ended = [(token.ended_at_ms, name) for name, token in txn.state.tokens.items() if token.ephemeral and token.ended]
+def _evict_oldest_ended_machine_token(txn: Txn) -> bool:
+    """Delete the join or node token that ended first, so that short-lived machines cannot fill the table."""
+    scopes = (Scope.JOIN, Scope.NODE) if txn.cluster.supports(MACHINE_TOKEN_EVICTION) else ()
+    ended = [
+        (token.ended_at_ms, name)
+        for name, token in txn.state.tokens.items()
+        if token.ended and (token.ephemeral or token.scope in scopes)
+    ]
     if ended:
         txn.tokens.delete(min(ended)[1])
     return bool(ended)

@@ -93,7 +93,8 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
     peers: Span = 10_000
     #: Maximum number of request IDs that are remembered to make retries idempotent.
     requests: Span = 1_000_000
-    #: Maximum number of API tokens, including revoked and expired tokens that are still retained.
+    #: Maximum number of API tokens, including revoked and expired tokens that are still retained. At the limit, a new
+    #: token replaces the join token or node token that ended first.
     tokens: Span = 20_000
     #: Number of recent job failures after which a node is temporarily quarantined.
     failures_before_hold: Span = 10

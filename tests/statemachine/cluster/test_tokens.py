@@ -9,10 +9,10 @@ from statemachine import settings as st
 from statemachine.cluster.tokens import GRANTS
 from statemachine.commands import IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RecordAuditEvent
-from statemachine.commands.peers import DrainPeer, JoinPeer, RemovePeer
+from statemachine.commands.peers import DrainPeer, JoinPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code, Done
-from statemachine.feature_levels import REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import MACHINE_TOKEN_EVICTION, REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -67,6 +67,36 @@ def test_an_invalid_token_definition_is_rejected(command: CreateToken, words: tu
 def test_the_number_of_tokens_is_bounded():
     cluster = given(change_setting("limits", st.Limits(tokens=1)), token())
     cluster.assert_refused(token("two"), Code.LIMIT, "limits.tokens")
+
+
+def rent_and_terminate_machines(cluster: StateMachineCluster, names: list[str]) -> None:
+    """Leave the two ended tokens of each machine that the autoscaler has launched and terminated."""
+    for name in names:
+        cluster.apply_steps(
+            token(name, Scope.JOIN, uses=1, expires_in_ms=60_000),
+            RedeemToken(name, name, digest_of(f"secret of {name}")),
+            join_node(name),
+            LeavePeer(name, 1),
+            RemovePeer(name, "its machine was terminated"),
+        )
+    cluster.advance_time(62_000)
+
+
+def test_the_tokens_of_terminated_machines_do_not_fill_the_table():
+    # In the week of retention, 500 machines that live for two hours leave about four times as many tokens as fit.
+    cluster = given(change_setting("limits", st.Limits(tokens=200)), token("valid"), token(), RevokeToken("ops"))
+    for number in range(84):
+        rent_and_terminate_machines(cluster, [f"rented-{number}-{slot}" for slot in range(5)])
+    assert len(cluster.state.tokens) == 200
+    assert {"valid", "ops", "rented-83-0", "node:rented-83-0"} <= cluster.state.tokens.keys()
+    assert not {"rented-0-0", "node:rented-0-0"} & cluster.state.tokens.keys()
+    cluster.apply_steps(token("another"))
+
+
+def test_below_the_feature_level_the_tokens_of_terminated_machines_are_not_evicted():
+    cluster = given(change_setting("limits", st.Limits(tokens=2)), level=MACHINE_TOKEN_EVICTION - 1)
+    rent_and_terminate_machines(cluster, ["rented-1"])
+    cluster.assert_refused(token(), Code.LIMIT)
 
 
 def test_a_revoked_token_is_over_at_once_and_its_name_is_free_again():
