@@ -50,9 +50,10 @@ Elo = Annotated[int, Meta(ge=-4_000, le=4_000)]
 MIN_PLAYERS, MAX_PLAYERS = 2, 8
 PlayerCount = Annotated[int, Meta(ge=MIN_PLAYERS, le=MAX_PLAYERS)]
 Counts = Annotated[dict[Short, Count], Meta(max_length=64)]
+MAX_PROGRAMS = 256
 #: A node's program status, by template name or code version digest: the reason that the program cannot run on the node,
 #: or an empty string for a version that is ready.
-Programs = Annotated[dict[Short, Text], Meta(max_length=256)]
+Programs = Annotated[dict[Short, Text], Meta(max_length=MAX_PROGRAMS)]
 #: Opaque parameters. Numbers are encoded as canonical decimal strings.
 Params = Annotated[dict[Short, Text], Meta(max_length=128)]
 

@@ -12,6 +12,7 @@ from executors.agent.events import AgentEvents
 from executors.agent.gpu_monitor import GpuMonitor
 from executors.agent.heartbeat_sender import HeartbeatSender
 from executors.agent.node_facts import NodeFactsCollector
+from executors.agent.node_programs import limit_program_status
 from executors.agent.reconcile import JobStartLimiter, LocalJobPhase
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
@@ -103,12 +104,13 @@ class NodeMaintenance:
 
     def _build_program_status(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
-        if self.resources.replica.feature_level < PROGRAM_STATUS:
+        state = self.resources.replica.live_state()
+        if state is None or not state.cluster.supports(PROGRAM_STATUS):
             return {}
         projects = self.resources.store.projects
         built_versions = projects.built_version_digests if projects is not None else ()
         failures = self.runtime.program_failures.list_current_failures(self.resources.clock.boot_s())
-        return failures | dict.fromkeys(sorted(built_versions), "")
+        return limit_program_status(failures | dict.fromkeys(sorted(built_versions), ""), state)
 
     async def record_training_losses(self) -> None:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""

@@ -17,6 +17,7 @@ from statemachine import queries
 from statemachine.queries import ResolvedInput
 from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.types import MAX_PROGRAMS
 
 #: Initial and maximum delay before a failed template or code version is retried.
 INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 60.0, 14_400.0
@@ -100,6 +101,25 @@ class ProgramFailureTracker:
             changed = failure.template is not None and templates.get(name) != failure.template
             if changed or any(map(os.path.exists, failure.paths)):
                 self._program_failures.pop(name, None)
+
+
+def limit_program_status(status: dict[str, str], state: State) -> dict[str, str]:
+    """Return as many entries as a heartbeat can hold, preferring the programs that new jobs run.
+
+    A node keeps its builds and failures after a project has stopped listing their version.
+    """
+    if len(status) <= MAX_PROGRAMS:
+        return status
+    projects = state.projects().values()
+    selected_versions = {project.selected for project in projects}
+    listed_versions = {version.digest for project in projects for version in project.versions}
+
+    def rank_program(name: str) -> tuple[bool, bool, bool]:
+        is_current = name in selected_versions or state.template(name) is not None
+        # Without the report of a failure, the scheduler would keep sending jobs that this node cannot run.
+        return is_current, name in listed_versions, bool(status[name])
+
+    return {name: status[name] for name in sorted(status, key=rank_program, reverse=True)[:MAX_PROGRAMS]}
 
 
 def _list_nodes_serving_code_archive(packed: ResolvedInput) -> set[str]:
