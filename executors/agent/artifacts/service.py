@@ -308,7 +308,7 @@ class StorageService:
         if transfers.object_store is not None:
             commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]
         try:
-            await self._replica.propose(commands)
+            await self._replica.propose_all(commands)
             transfers.unreported_missing_objects.difference_update(absent)
             transfers.unreported_fetched_files.difference_update(arrived)
             transfers.unreported_corrupt_copies.difference_update(corrupt)

@@ -83,6 +83,6 @@ class SshHostStorage:
             )
             commands: list[Command] = [AddHolder(digest, self._store_peer) for digest in (*produced, *fetched)]
             commands += [DropHolder(digest, self._store.peer) for digest in produced]
-            await self._replica.propose(commands)
+            await self._replica.propose_all(commands)
             self._produced_digests.difference_update(produced)
             arrived.difference_update(fetched)
