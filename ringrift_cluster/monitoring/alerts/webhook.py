@@ -30,6 +30,8 @@ POLL_INTERVAL_S = 10.0
 #: An alert must stay active or resolved for this long before it is sent, which suppresses flapping.
 DEBOUNCE_S = 60.0
 BACKOFF = Backoff(10.0, 600.0)
+#: Discord rejects a longer message, and a rejected notification would hold up all later ones.
+MAX_TEXT_CHARS = 2_000
 #: A pause is deliberate, and other nodes take over the work of an unreachable node.
 UNSENT_KINDS = frozenset({CLUSTER_PAUSED.name, NODE_UNREACHABLE.name})
 
@@ -64,6 +66,14 @@ def _describe_delivery_error(error: Exception) -> str:
     if "CERTIFICATE_VERIFY_FAILED" in str(error):
         return "the webhook's certificate failed verification; if it is from a private CA, set SSL_CERT_FILE to that CA"
     return type(error).__name__
+
+
+def _format_chat_text(message: str, url: str) -> str:
+    """Return the text that a chat service displays. Shorten a message that joins the alerts of many configs."""
+    text, link = f"ringrift-cluster: {message}", f" ({url})"
+    if len(text) + len(link) > MAX_TEXT_CHARS:
+        link = f"...{link}"
+    return text[: MAX_TEXT_CHARS - len(link)] + link
 
 
 class AlertNotifier:
@@ -157,7 +167,7 @@ class AlertNotifier:
             "dashboard": self._url,
             "at_ms": time.time_ns() // 1_000_000,
             # Chat services display this field.
-            "text": f"ringrift-cluster: {prefix}{message} ({self._url})",
+            "text": _format_chat_text(prefix + message, self._url),
         }
         try:
             response = await http.post(self._webhook, json=body)

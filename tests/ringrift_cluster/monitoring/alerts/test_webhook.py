@@ -102,6 +102,16 @@ async def test_the_failures_of_several_stages_are_one_alert(told: Told) -> None:
     assert all(alarm.headline in told.webhook.got[0]["text"] for alarm in told.alarms)
 
 
+async def test_the_alerts_of_twelve_configs_fit_into_a_chat_message(told: Told) -> None:
+    told.alarms = tuple(Alarm.of("failed_tests", 1, f"config-{number}: ".ljust(200, "x")) for number in range(12))
+    await told.wait(2 * DEBOUNCE_S)
+    [message] = told.webhook.got
+    assert len(message["text"]) <= 2_000
+    assert told.alarms[0].headline in message["text"]
+    assert message["dashboard"] in message["text"]
+    assert all(alarm.headline in message["sentence"] for alarm in told.alarms)
+
+
 async def test_work_that_waits_is_told_like_every_alert_of_the_status(told: Told, replica: MemoryReplica) -> None:
     replica.commit_commands(AddWork(work="w", work_type="export"))
     replica.advance_time(3_600_000)
