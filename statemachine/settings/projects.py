@@ -14,6 +14,8 @@ from statemachine.versioned_structs import SinceLevel
 COMMIT, DIRTY = "commit", "-dirty"
 #: Maximum length of a commit hash with the `DIRTY` suffix, allowing for SHA-256 Git repositories.
 MAX_COMMIT = 64 + len(DIRTY)
+#: Maximum number of versions of one project, including those that are retained because they are in use.
+MAX_VERSIONS = 100
 
 
 class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,7 +61,7 @@ class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):
     """The versions of one project, oldest first."""
 
     #: The retained versions, oldest first.
-    versions: Annotated[tuple[ProjectVersion, ...], Meta(min_length=1, max_length=100)]
+    versions: Annotated[tuple[ProjectVersion, ...], Meta(min_length=1, max_length=MAX_VERSIONS)]
     #: The digest of the version that new jobs run.
     selected: Digest
     #: The directory that the project was first uploaded from. Another directory of the same name is a different

@@ -6,7 +6,7 @@ from executors.engines.version_players import extract_code_version_prefix
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.artifacts.needs import list_players_in_use
 from statemachine.errors import Code
-from statemachine.settings.projects import DIRTY, ProjectVersion, ProjectVersions
+from statemachine.settings.projects import DIRTY, MAX_VERSIONS, ProjectVersion, ProjectVersions
 from statemachine.state import State
 from statemachine.work.project_versions import PROJECT, versions_in_use
 
@@ -80,6 +80,11 @@ def explain_invalid_version_list_change(state: State, name: str, new: ProjectVer
     file = state.artifacts.get(new.selected)
     if file is None or file.kind != PROJECT:
         return f"version {new.selected[:12]} has not been uploaded; run `ringrift-node projects update` to upload one"
+    if len(new.versions) > MAX_VERSIONS:
+        return (
+            f"cannot list {len(new.versions)} versions, because the limit is {MAX_VERSIONS}; a version stays listed "
+            "while a pinned model, a test or a branch uses it, so release one with `ringrift-node models unpin`"
+        )
     old = state.project(name)
     removed = (
         {version.digest for version in old.versions} - {version.digest for version in new.versions}

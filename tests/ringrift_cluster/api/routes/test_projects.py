@@ -22,6 +22,7 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.projects import MAX_VERSIONS
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Format, Scope
 from statemachine.work.project_versions import MAX_LISTED_VERSIONS
@@ -121,6 +122,18 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     replica.commit_commands(EndPlan("code", "cancelled", "enough"))
     await added(client, b"last")
     assert first not in [one.digest for one in replica.machine.state.projects()["othello"].versions]
+
+
+async def test_a_list_that_is_full_of_versions_in_use_accepts_a_version_once_one_is_released(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    for number in range(MAX_VERSIONS):
+        player = version_players.format_model_at_version_name(DIGEST, await added(client, b"%d" % number))
+        replica.commit_commands(StartPlan(f"test-{number}", "hex8_2p", Format.FIXED, (player, "random"), games=100))
+    body = {"project": "othello", "version": {"digest": await uploaded(client, b"last")}}
+    assert_refused(await client.post("/projects/add", json=body), 400, str(MAX_VERSIONS), "models unpin")
+    replica.commit_commands(EndPlan("test-0", "cancelled", "enough"))
+    await added(client, b"last")
 
 
 async def test_nodes_that_have_a_version_ready_are_named_and_those_that_cannot(
