@@ -379,3 +379,5 @@ SINGLE_REQUEST_UPLOADS = 8
 LARGE_SETTINGS = 8
 #: A full token table drops the ended tokens of any machine, and not only those of ephemeral nodes.
 MACHINE_TOKEN_EVICTION = 8
+#: Each job template has its own history of the pauses that decide whether a job is hung.
+TEMPLATE_PACES = 8
