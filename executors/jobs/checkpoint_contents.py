@@ -10,16 +10,15 @@ This module is uploaded to SSH hosts, so it must run on Python 3.8 with only the
 from __future__ import annotations
 
 import hashlib
-import re
 import tarfile
 from collections.abc import Callable, Iterable
 from pathlib import Path, PurePosixPath
 
 from executors.jobs import checkpoint_archive
+from executors.process.log_names import is_explicit_log
 
 #: Files up to this size are compared by content. Larger files are compared by size and modification time.
 SMALL_FILE_BYTES = 16 * 1024
-_LOG_NAME = re.compile(r"\.(log|out|err|lock|pid|wandb)$|tfevents|(^|[._-])(logs?|stdout|stderr)([._-].*)?\.txt$")
 _TEXT_SUFFIXES = (".cfg", ".csv", ".ini", ".json", ".jsonl", ".md", ".toml", ".tsv", ".txt", ".yaml", ".yml")
 
 
@@ -42,7 +41,7 @@ def hash_archive_contents(packed: Path) -> tuple[str, str]:
 
 def _hash_members(members: Iterable[tarfile.TarInfo], read: Callable[[tarfile.TarInfo], bytes]) -> tuple[str, str]:
     files = [member for member in members if member.isreg()]
-    files = [file for file in files if not _LOG_NAME.search(PurePosixPath(file.name).name)] or files
+    files = [file for file in files if not is_explicit_log(PurePosixPath(file.name).name)] or files
     binary_files = [file for file in files if not _is_text_file(file)] or files
     versions = {
         file.name: hashlib.sha256(read(file)).hexdigest() if file.size <= SMALL_FILE_BYTES else float(file.mtime)

@@ -13,8 +13,8 @@ import contextlib
 from pathlib import Path
 
 from executors.jobs import checkpoint_archive
-from executors.jobs.checkpoint_snapshot import is_log_file
 from executors.process import shim_files
+from executors.process.log_names import may_be_saved_state
 
 #: A save is taken to be on the disk if the machine kept running for this long. Linux starts to write after 30 seconds.
 WRITE_BACK_S = 120.0
@@ -38,7 +38,7 @@ def distrust_unsynced_saves(job_dir: Path) -> None:
 
 def _may_have_lost_data(job_dir: Path, directory: Path) -> bool:
     paths = checkpoint_archive.list_files_and_links(directory)
-    saves = [path.stat() for path in paths if not path.is_symlink() and not is_log_file(path)]
+    saves = [path.stat() for path in paths if not path.is_symlink() and may_be_saved_state(path.name)]
     if shim_files.read_json_record(str(job_dir / "exit.json")) is None:
         last_alive_s = (job_dir / "lease").stat().st_mtime
         return any(save.st_ctime > last_alive_s - WRITE_BACK_S for save in saves)

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from executors.jobs import checkpoint_archive
 from executors.jobs.checkpoint_archive import BadCheckpoint
+from executors.process.log_names import may_be_saved_state
 from executors.storage.paced_writes import open_scratch_file
 
 #: Name of the snapshot archive in the job directory.
@@ -26,8 +27,6 @@ SNAPSHOT = "checkpoint-snapshot.tar"
 QUIET_PERIOD_S = 0.1
 #: Suffixes of temporary files, which are renamed when they are complete.
 TEMPORARY_SUFFIXES = (".tmp", ".temp", ".part", ".partial")
-#: Suffixes of files that jobs keep open for their entire run.
-LOG_SUFFIXES = (".log", ".jsonl", ".csv", ".tsv", ".lock")
 CHANGED_MESSAGE = "the directory changed while it was copied; keep logs and other growing files out of checkpoint/"
 
 
@@ -83,10 +82,6 @@ def compute_directory_fingerprint(directory: Path) -> str:
     return hashlib.sha256(ascii(states).encode()).hexdigest() if states else ""
 
 
-def is_log_file(path: Path) -> bool:
-    return path.name.endswith(LOG_SUFFIXES) or "tfevents" in path.name
-
-
 def _raise_if_directory_changed(directory: Path, before: str) -> None:
     if compute_directory_fingerprint(directory) != before:
         raise BadCheckpoint(CHANGED_MESSAGE)
@@ -98,7 +93,7 @@ def _raise_if_save_in_progress(directory: Path) -> None:
     if newest is not None and any(part.endswith(TEMPORARY_SUFFIXES) for part in newest.relative_to(directory).parts):
         raise BadCheckpoint(f"the newest checkpoint file, {newest.relative_to(directory)}, has a temporary name")
     for path in _find_files_open_for_writing(directory):
-        if not is_log_file(path):
+        if may_be_saved_state(path.name):
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
     truncated = checkpoint_archive.find_truncated_checkpoint_file(directory)
     if truncated is not None:

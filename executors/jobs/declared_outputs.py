@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from executors.jobs.input_files import STATE_DIR
+from executors.process.output_paths import STATE_KIND
 from executors.process.shim_client import OutputPattern
 from statemachine.settings.templates import Template
 
@@ -16,9 +17,15 @@ def make_glob_relative_to_job_dir(pattern: str) -> str:
 
 def list_output_patterns(template: Template) -> tuple[OutputPattern, ...]:
     patterns = [
-        OutputPattern(make_glob_relative_to_job_dir(rule.glob), rule.kind, not rule.optional, rule.directory)
+        OutputPattern(
+            make_glob_relative_to_job_dir(rule.glob),
+            rule.kind,
+            is_required=not rule.optional,
+            is_directory=rule.directory,
+            is_counted=bool(rule.count or rule.counts),
+        )
         for rule in template.outputs
     ]
     if template.state:
-        patterns.append(OutputPattern(STATE_DIR, "state", is_required=False, is_directory=True, is_rule=False))
+        patterns.append(OutputPattern(STATE_DIR, STATE_KIND, is_required=False, is_directory=True, is_rule=False))
     return tuple(patterns)

@@ -7,8 +7,8 @@
     a filter at the end of its input that may open an output      it is killed
     such a filter that compresses a log or a report               the same
 
-Logs and reports do not otherwise count as outputs. No other process delays the job, except briefly while it starts. The
-shim imports this module, so its rules apply here too.
+Logs and reports do not otherwise count as outputs; see `output_paths`. No other process delays the job, except briefly
+while it starts. The shim imports this module, so its rules apply here too.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ def _find_auxiliary_holders(processes: list[LeftoverProcess], outputs: output_pa
         path: process.name
         for process in processes
         for path in map(outputs.make_relative, process.written_paths)
-        if not process.stdin_pipe and outputs.find_kind(path) is not None and not outputs.is_output(path)
+        if not process.stdin_pipe and outputs.is_published(path) and not outputs.is_output(path)
     }
 
 
@@ -191,7 +191,7 @@ def _find_filters_without_input(processes: list[LeftoverProcess]) -> list[Leftov
 def _is_compressing_output(process: LeftoverProcess, outputs: output_paths.OutputPaths) -> bool:
     """Even a log or a report is unreadable if its compressor is killed."""
     paths = map(outputs.make_relative, process.written_paths)
-    return any(path.endswith(COMPRESSED_SUFFIXES) and outputs.find_kind(path) is not None for path in paths)
+    return any(path.endswith(COMPRESSED_SUFFIXES) and outputs.is_published(path) for path in paths)
 
 
 def _may_open_output(process: LeftoverProcess, outputs: output_paths.OutputPaths) -> bool:

@@ -4,8 +4,8 @@
     python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
-                                  log_keywords, stdio, short_tmpdir, cache_lock, outputs, verdict_codes,
-                                  and the pipes of an interactive job
+                                  log_keywords, stdio, short_tmpdir, cache_lock, outputs, taken_outputs, is_training,
+                                  verdict_codes, and the pipes of an interactive job
     lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
     pids.json    written first    PID, process group and start time of the job's process
     memory.json  every second     the job's memory and the limit; see `memory_samples`

@@ -22,7 +22,7 @@ from executors.results.collect import (
     merge_summary_values,
 )
 from executors.results.exit_status import TERMINATED
-from executors.results.incomplete_outputs import describe_damaged_file, describe_killed_writer
+from executors.results.incomplete_outputs import build_output_paths, describe_damaged_file, describe_killed_writer
 from executors.results.outcome import Failure, Success
 from executors.results.output_files import add_files_to_result, describe_linked_output
 from executors.results.pipe_errors import add_pipe_advice, add_pipe_hint_to_command
@@ -48,12 +48,13 @@ def determine_job_outcome(
     timeout_ms: int = 0,
     gang_rank: int | None = None,
     is_result_optional: bool = False,
+    taken_outputs: tuple[str, ...] = (),
 ) -> Success | Failure:
     """Determine a finished job's outcome from its directory. Blocks.
 
     `run_command` runs the template's result command. `timeout_ms` is the job's time limit, which an error may quote.
     `gang_rank` is None unless the job is a member of a gang. With `is_result_optional`, a program that exits
-    successfully by itself need not write a result.json.
+    successfully by itself need not write a result.json. `taken_outputs` is the field of `Assignment`.
     """
     exit_record = shim_client.read_exit_record(folder.path)
     if is_result_optional and exit_record is not None and exit_record.cause == "exited":
@@ -63,7 +64,9 @@ def determine_job_outcome(
     verdict = _determine_outcome_of_process(
         folder, work, template, exit_record, stop_cause, run_command, notice, timeout_ms
     )
-    if exit_record is not None and (problem := _describe_incomplete_output(folder, template, exit_record, verdict)):
+    if exit_record is not None and (
+        problem := _describe_incomplete_output(folder, work, template, exit_record, verdict, taken_outputs)
+    ):
         if exit_status.was_program_stopped(exit_record, stop_cause):
             return classification.classify_job_outcome(exit_record, None, work, template, stop_cause, problem)
         verdict = Failure("no_output", problem, verdict.exit_code)
@@ -77,15 +80,22 @@ def determine_job_outcome(
 
 
 def _describe_incomplete_output(
-    folder: JobDir, template: Template, ended: ExitRecord, verdict: Success | Failure
+    folder: JobDir,
+    work: Work,
+    template: Template,
+    ended: ExitRecord,
+    verdict: Success | Failure,
+    taken_outputs: tuple[str, ...],
 ) -> str:
     """Return an error message if an output is cut off or is only a link, or "" if the verdict stands."""
     if isinstance(verdict, Failure):
-        return describe_killed_writer(ended, ()) if verdict.error_class == "no_output" else ""
+        return describe_killed_writer(ended) if verdict.error_class == "no_output" else ""
     has_result_file = folder.read_result_file() is not None
     if verdict.stopped and not has_result_file:
         return ""  # Only rules with `partial` have applied, which expect files that are cut off.
-    if problem := describe_killed_writer(ended, verdict.outputs):
+    is_training = work.spec.work_type == "training"
+    published = build_output_paths(folder.path, verdict.outputs, taken_outputs, is_training=is_training)
+    if problem := describe_killed_writer(ended, published):
         return problem
     if not has_result_file and not template.result:
         return ""  # The output rules have verified their files.

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import zipfile
-from collections.abc import Iterable
-from pathlib import Path, PurePosixPath
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
 
 from executors.game_records.counting import RecordCountError, read_content
-from executors.process.output_paths import is_auxiliary
+from executors.process.output_paths import LOG_KINDS, OutputPaths
 from executors.process.shim_client import ExitRecord
 from executors.results.result_format import ResultOutput
 from executors.storage.compression import detect_file_compression
@@ -19,7 +21,7 @@ _ZIP_SUFFIXES = (".zip", ".npz")
 
 def describe_damaged_file(path: Path, kind: str) -> str:
     """Return an error message if a file is compressed and incomplete, or "". Blocks. Raises OSError."""
-    if is_auxiliary(path.name, kind):
+    if kind in LOG_KINDS:
         return ""
     suffix = path.suffix.lower()
     if suffix not in (*_STREAM_SUFFIXES, *_ZIP_SUFFIXES) or not path.is_file():
@@ -38,14 +40,18 @@ def describe_damaged_file(path: Path, kind: str) -> str:
     return ""
 
 
-def describe_killed_writer(ended: ExitRecord, outputs: Iterable[ResultOutput]) -> str:
-    """Return an error message if the shim killed a writer of a declared output or of one of `outputs`, or ""."""
-    published_paths = [
-        PurePosixPath("out", output.path) for output in outputs if not is_auxiliary(output.path, output.kind)
-    ]
+def build_output_paths(
+    job_dir: Path, outputs: Sequence[ResultOutput], taken_outputs: Sequence[str], *, is_training: bool
+) -> OutputPaths:
+    """Apply the shim's rules to a job's final outputs, which the shim does not know if a result command lists them."""
+    order = {"taken_outputs": taken_outputs, "is_training": is_training}
+    return OutputPaths(str(job_dir), order, {"outputs": msgspec.to_builtins(outputs)})
+
+
+def describe_killed_writer(ended: ExitRecord, published: OutputPaths | None = None) -> str:
+    """Return an error message if the shim killed a writer of a declared output or of a published one, or ""."""
     for writer in ended.killed_writers:
-        path = PurePosixPath(writer.path)
-        if writer.is_declared or any(map(path.is_relative_to, published_paths)):
+        if writer.is_declared or (published is not None and published.must_be_complete(writer.path)):
             return (
                 f"the output {writer.path!r} may be incomplete, because the process {writer.process!r} had not "
                 "finished after the program exited, and was killed; make the program wait for that process (`wait` in "

@@ -41,6 +41,7 @@ from executors.process import (
     linked_inputs,
     log_excerpt,
     log_files,
+    log_names,
     log_writer,
     memory_samples,
     oom_kills,
@@ -243,7 +244,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
-    modules += [leftover_processes, output_paths, output_writers, writer_activity]
+    modules += [leftover_processes, log_names, output_paths, output_writers, writer_activity]
     modules += [linked_inputs, verified_marks, working_copies]
     modules += [checkpoint_recovery, publishing, direct_log, log_excerpt, stdio_choice]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]

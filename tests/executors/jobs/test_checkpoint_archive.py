@@ -149,10 +149,16 @@ def test_a_half_written_file_blocks_snapshots_until_a_later_save(directory: Path
     assert take_snapshot(directory.parent, "w", "").size_bytes
 
 
-def test_a_file_that_is_open_for_writing_blocks_snapshots_unless_it_is_a_log(directory: Path, tmp_path: Path) -> None:
-    with (directory / "train.log").open("w"), (directory / "step1/net.pt").open():
-        with (directory / "net.bin").open("w"):
-            assert "net.bin" in take_snapshot(tmp_path, "w", "").problem
+@pytest.mark.parametrize(
+    ("log", "save"),
+    [("train.log", "net.bin"), ("stdout.txt", "state.txt"), ("nohup.out", "log.pt"), ("gpu.csv", "step")],
+)
+def test_a_file_that_is_open_for_writing_blocks_snapshots_unless_it_is_a_log(
+    directory: Path, tmp_path: Path, log: str, save: str
+) -> None:
+    with (directory / log).open("w"), (directory / "step1/net.pt").open():
+        with (directory / save).open("w"):
+            assert save in take_snapshot(tmp_path, "w", "").problem
         assert take_snapshot(tmp_path, "w", "").size_bytes
 
 

@@ -17,6 +17,8 @@ from executors.jobs.checkpoint_recovery import WRITE_BACK_S, distrust_unsynced_s
         pytest.param({"net": "cut o"}, 8, "", False, id="power cut after a save"),
         pytest.param({"net": "whole"}, 2 * WRITE_BACK_S, "", True, id="power cut long after a save"),
         pytest.param({"train.log": "line"}, 8, "", True, id="only a log has changed"),
+        pytest.param({"stdout.txt": "line", "gpu.csv": "1"}, 8, "", True, id="only other logs have changed"),
+        pytest.param({"state.txt": "cut o"}, 8, "", False, id="power cut after a save as text"),
         pytest.param({"net": "whole", "done": ""}, -5, "{}", True, id="save during a reboot"),
         pytest.param({"net": ""}, -5, "{}", False, id="exit record has overtaken the save"),
     ],

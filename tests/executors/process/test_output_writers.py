@@ -17,6 +17,7 @@ from executors.process import control as process_control
 from executors.process.leftover_processes import LeftoverProcess, add_ps_listing, parse_lsof_listing
 from executors.process.writer_activity import WriterActivity
 from executors.results.finished_jobs import determine_job_outcome
+from executors.results.outcome import Success
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.process.shims import BOOT_ID, ShimJob, run_under_shim
 from tests.executors.results.launched_jobs import create_job_dir
@@ -29,8 +30,9 @@ RULES = (
     OutputRule("*.log", "text", optional=True),
     OutputRule("report*", "report", optional=True),
     OutputRule("*.log.gz", "log", optional=True),
+    OutputRule("*.csv", "metrics", optional=True),
 )
-TEMPLATE = Template(("p",), outputs=(*RULES, OutputRule("net", "model", optional=True, directory=True)))
+TEMPLATE = Template(("p",), outputs=(*RULES, OutputRule("net", "model", optional=True, directory=True)), state=True)
 #: Outlasts the second that the filter of a log gets.
 SLOW = "sleep 1.2"
 #: Start a process that keeps the redirections of this command, and wait until it runs.
@@ -98,6 +100,11 @@ def test_a_writer_finishes_its_output(folder: JobDir, script: str) -> None:
         "seq 999 | gzip | head -c 99 > out/job.log.gz",
         "true | sleep 600 &",
         "setsid yes > /dev/null &",
+        f"mkdir -p inputs/state; {COMPUTE} >> inputs/state/gpu.csv",
+        f"mkdir out/net; echo 1 > out/net/weights; {COMPUTE} > out/net/gpu.txt",
+        f"{COMPUTE} > out/gpu.csv",
+        "mkdir -p inputs/state; exec > >(tee -a inputs/state/stdout.txt) 2>&1; (while sleep 300; do :; done) &",
+        "(while :; do date; sleep 300; done) > out/gpu.csv & trap 'kill $!' EXIT",
     ],
 )
 def test_a_daemon_does_not_get_the_grace_period(folder: JobDir, daemon: str) -> None:
@@ -158,8 +165,9 @@ def test_a_failed_program_does_not_wait_for_its_writers(folder: JobDir) -> None:
         (f"echo '{RESULT}' > result.json; {COMPUTE} > out/data", "out/data"),
         (f"{COMPUTE} > out/data", "out/data"),
         ("exec >> out/games; (sleep 600; seq 5) &", "out/games"),
+        (f"{COMPUTE} > out/games.jsonl", "out/games.jsonl"),
     ],
-    ids=["file", "directory", "result.json", "result command", "sleeping subshell"],
+    ids=["file", "directory", "result.json", "result command", "sleeping subshell", "name of a log"],
 )
 def test_a_killed_writer_fails_the_job(folder: JobDir, script: str, path: str) -> None:
     with run_script(folder, f"seq 9 | tee out/games > out/data; {script}", grace_s=0.0, result=("r",)) as job:
@@ -168,6 +176,22 @@ def test_a_killed_writer_fails_the_job(folder: JobDir, script: str, path: str) -
     failure = determine_job_outcome(folder, work(), template, "", RESULT.encode)
     assert failure.error_class == "no_output"
     assert path in failure.error
+
+
+@pytest.mark.parametrize(
+    ("kind", "taken_outputs", "is_complete"), [("metrics", (), True), ("rows", ("*rows",), False), ("games", (), False)]
+)
+def test_the_result_command_decides_whether_a_file_was_a_log(
+    folder: JobDir, kind: str, taken_outputs: tuple[str, ...], is_complete: bool
+) -> None:
+    with run_script(
+        folder, f"seq 9 | tee out/games > out/x.tsv; {COMPUTE} >> out/x.tsv", grace_s=0.0, result=("r",)
+    ) as job:
+        job.wait_for_exit()
+    result = RESULT.replace("data", "x.tsv").replace("games", kind)
+    template = Template(("p",), result=("r",))
+    outcome = determine_job_outcome(folder, work(), template, "", result.encode, taken_outputs=taken_outputs)
+    assert isinstance(outcome, Success) == is_complete
 
 
 @pytest.mark.parametrize("cause", ["kill", "lease"])

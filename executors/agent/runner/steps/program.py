@@ -104,6 +104,7 @@ def _write_job_files_and_render_command(
     )
     return replace(
         order,
+        taken_outputs=assignment.taken_outputs,
         cpus=resources.cpus,
         sample_memory=resources.replica.feature_level >= KILLED_SHIMS,
         reserved_bytes=runner.job.needs.ram_bytes,
