@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from executors.backoff import Backoff
-from statemachine.replica import ReplicaError
+from statemachine.replica import TRANSIENT_ERRORS, ReplicaError
 
 log = logging.getLogger("ringrift.supervise")
 
@@ -21,6 +21,10 @@ BACKOFF = Backoff(0.2, 30.0)
 HEALTHY_RUN_S = 60.0
 #: A task raises an alert after this many failures without a success.
 PERSISTENT_FAILURE_COUNT = 5
+
+
+class CommandRejected(ReplicaError):  # noqa: N818 - named like the other replica errors
+    """A task's command was invalid or was rejected, and would be again."""
 
 
 @dataclass
@@ -39,7 +43,7 @@ class TaskReport:
     failed_rounds: int = 0
     #: The task's current or planned action and its reason, if the task reports one.
     does: str = ""
-    #: The failures since the last success. Errors of the replica do not count, because a leader change causes them.
+    #: The failures since the last success. Transient errors of the replica, such as a leader change, do not count.
     consecutive_failures: int = 0
     #: The last of those errors, once there are `PERSISTENT_FAILURE_COUNT`.
     persistent_error: str = ""
@@ -55,7 +59,7 @@ class TaskReport:
         """Record a failed iteration, after which the task continues."""
         self.last_error = f"{type(error).__name__}: {error}"
         self.failed_rounds += 1
-        if not isinstance(error, ReplicaError):
+        if not isinstance(error, TRANSIENT_ERRORS):
             self.consecutive_failures += 1
             if self.consecutive_failures >= PERSISTENT_FAILURE_COUNT:
                 self.persistent_error = self.last_error

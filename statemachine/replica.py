@@ -64,6 +64,10 @@ class Halted(ReplicaError):  # noqa: N818
     """This replica has stopped."""
 
 
+#: The errors that come from the condition of the cluster. Any other error recurs whenever the same command is proposed.
+TRANSIENT_ERRORS = (NoLeader, Busy, OutcomeUnknown, Stale, ReadOnly, Halted)
+
+
 class Consistency(StrEnum):
     #: Read the state that this replica has applied, however old it is.
     LOCAL = "local"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote
@@ -41,7 +41,7 @@ from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
-from ringrift_cluster.supervise import TaskReport, supervise
+from ringrift_cluster.supervise import CommandRejected, TaskReport, supervise
 from statemachine.commands import Command, command_wire_name, encode_command, explain_invalid_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.peers import VouchForPeer
@@ -105,11 +105,17 @@ STALE_STATE_CODES = frozenset(
 )
 
 
+class _Rejection(NamedTuple):
+    command: bytes
+    code: str
+    message: str
+
+
 class _ControllerRunResult(NamedTuple):
     #: The index of the Raft log entry with the last proposal, or of the state that was read if there was no proposal.
     log_index: int
     duration_s: float
-    rejection_codes: set[str]
+    rejections: list[_Rejection]
     command_count: int
     inputs: QueryInputs
     was_paused: bool
@@ -117,7 +123,7 @@ class _ControllerRunResult(NamedTuple):
     @property
     def has_persistent_rejection(self) -> bool:
         """Whether a command was rejected for a reason other than slightly stale state."""
-        return not STALE_STATE_CODES.issuperset(self.rejection_codes)
+        return any(rejection.code not in STALE_STATE_CODES for rejection in self.rejections)
 
 
 def _compute_pause_s(name: str, duration_s: float) -> float:
@@ -149,6 +155,8 @@ class ControllerManager:
         self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
         self.commands = 0
         self.refusals: dict[str, int] = {}
+        #: The commands that were rejected in each controller's previous run.
+        self._rejected_commands: dict[str, set[bytes]] = {}
 
     def metrics(self) -> dict[str, float]:
         """Return the number of commands that the controllers have proposed and the number that were rejected."""
@@ -184,7 +192,7 @@ class ControllerManager:
                 report.record_failure(error)
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
-            report.record_success(self._wall_s(), was_skipped=run.was_paused)
+            self._record_run(name, run.rejections, was_skipped=run.was_paused)
             has_backlog = run.command_count >= MAX_BATCH_COMMANDS and not run.has_persistent_rejection
             if has_backlog:
                 await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * run.duration_s))
@@ -192,11 +200,24 @@ class ControllerManager:
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
             min_pause_s = every_s if run.has_persistent_rejection else MIN_PAUSE_S
             await asyncio.sleep(max(min_pause_s, _compute_pause_s(name, run.duration_s)))
-            if run.rejection_codes or (run.command_count and name not in DISPATCHERS):
+            if run.rejections or (run.command_count and name not in DISPATCHERS):
                 # The controller's own commands change its inputs. Waiting for a later entry prevents a busy loop.
                 await self._replica.wait_for(run.log_index + 1, every_s)
             else:
                 await self._input_watcher.wait_for_change(run.inputs, every_s)
+
+    def _record_run(self, name: str, rejections: Sequence[_Rejection], *, was_skipped: bool = False) -> None:
+        """Record a run as failed if a command was rejected that stale state does not explain.
+
+        Each run reads the state that rejected the previous run's commands, so the same command is not stale twice.
+        """
+        earlier_commands = self._rejected_commands.get(name, set())
+        self._rejected_commands[name] = {rejection.command for rejection in rejections}
+        for rejection in rejections:
+            if rejection.code not in STALE_STATE_CODES or rejection.command in earlier_commands:
+                self.reports[name].record_failure(CommandRejected(rejection.message))
+                return
+        self.reports[name].record_success(self._wall_s(), was_skipped=was_skipped)
 
     async def _run_controller_once(self, name: str, policy: Policy) -> _ControllerRunResult:
         """Run a controller once and propose its commands."""
@@ -212,41 +233,40 @@ class ControllerManager:
         async with self._consensus_turn:
             read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
         (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
-        index = read_result.index
-        rejection_codes: set[str] = set()
-        for batch in self._batch_commands(name, commands):
-            index, codes = await self._propose_batch(name, batch)
-            rejection_codes.update(codes)
-        return _ControllerRunResult(index, duration_s, rejection_codes, len(commands), inputs, was_paused)
+        index, rejections = await self._propose_commands(name, commands)
+        index = max(index, read_result.index)
+        return _ControllerRunResult(index, duration_s, rejections, len(commands), inputs, was_paused)
 
-    def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
-        encoded_commands = self._encode_commands(name, commands)
-        return split_into_batches(
-            encoded_commands, lambda encoded: len(encoded[1]), MAX_BATCH_COMMANDS, MAX_BATCH_BYTES
-        )
-
-    def _encode_commands(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
-        """Yield each command with its encoding.
+    async def _propose_commands(self, name: str, commands: Sequence[Command]) -> tuple[int, list[_Rejection]]:
+        """Propose commands in batches. Return the index of the last Raft log entry, or 0, and the rejections.
 
         Commands that the Raft log cannot accept are skipped, because they would block the others.
         """
+        valid_commands: list[tuple[Command, bytes]] = []
+        index, rejections = 0, []
         for command in commands:
             data = encode_command(command)
             if problem := explain_invalid_command(data):
                 self.refusals["unfit"] = self.refusals.get("unfit", 0) + 1
                 kind = command_wire_name(command)
                 log.warning("event=command_unfit controller=%s command=%s detail=%s", name, kind, problem)
+                rejections.append(_Rejection(data, "unfit", f"{kind} is invalid: {problem}"))
             else:
-                yield command, data
+                valid_commands.append((command, data))
+        for batch in split_into_batches(valid_commands, lambda pair: len(pair[1]), MAX_BATCH_COMMANDS, MAX_BATCH_BYTES):
+            index, batch_rejections = await self._propose_batch(name, batch)
+            rejections += batch_rejections
+        return index, rejections
 
-    async def _propose_batch(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[str]]:
-        """Propose a batch, and return the index of its Raft log entry and the error codes of rejected commands."""
-        codes: list[str] = []
+    async def _propose_batch(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[_Rejection]]:
+        """Propose a batch, and return the index of its Raft log entry and the rejections."""
+        rejections = []
         proposed = await self._replica.propose([data for _, data in batch])
         self.commands += len(batch)
-        for (command, _), result in zip(batch, proposed.results, strict=True):
+        for (command, data), result in zip(batch, proposed.results, strict=True):
             if isinstance(result, Rejected):
-                codes.append(result.code)
+                message = f"{command_wire_name(command)} was rejected: {result.detail}"
+                rejections.append(_Rejection(data, result.code, message))
                 self.refusals[result.code] = self.refusals.get(result.code, 0) + 1
                 level = logging.DEBUG if result.code in STALE_STATE_CODES else logging.WARNING
                 log.log(
@@ -258,7 +278,7 @@ class ControllerManager:
                     proposed.index,
                     result.detail,
                 )
-        return proposed.index, codes
+        return proposed.index, rejections
 
     async def _run_rating_fit_loop(self) -> None:
         """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
@@ -276,13 +296,13 @@ class ControllerManager:
                 if inputs != fitted_inputs:
                     commands = await asyncio.to_thread(target_elo.fit_ratings, inputs)
                 duration_s = min(self._monotonic_s() - start_s, MAX_COUNTED_FIT_S)
-                for batch in self._batch_commands("target_elo", commands):
-                    await self._propose_batch("target_elo", batch)
+                _, rejections = await self._propose_commands("target_elo", commands)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
-            fitted_inputs = inputs
-            report.record_success(self._wall_s())
+            if not rejections:
+                fitted_inputs = inputs
+            self._record_run("target_elo", rejections)
             # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
             await asyncio.sleep(SLEEP_FACTOR * duration_s)
 
@@ -296,13 +316,11 @@ class ControllerManager:
             try:
                 commands = await self._probe_suspect_nodes()
                 # Probes take up to 2 seconds, so check that this node is still the leader.
-                if self._is_leader():
-                    for batch in self._batch_commands("liveness", commands):
-                        await self._propose_batch("liveness", batch)
+                _, rejections = await self._propose_commands("liveness", commands if self._is_leader() else [])
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
-            report.record_success(self._wall_s())
+            self._record_run("liveness", rejections)
 
     async def _probe_suspect_nodes(self) -> list[Command]:
         """Probe the suspect nodes, and return a command for each node that responded."""

@@ -8,7 +8,9 @@ from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nod
 from statemachine.query_results import Alarm
 
 TASK_FAILING = AlertKind(
-    "task_failing", "A controller or another background task has failed 5 times in a row. Its success ends the alert."
+    "task_failing",
+    "A controller or another background task has failed, or has had a command rejected, 5 times in a row. Its success "
+    "ends the alert.",
 )
 
 

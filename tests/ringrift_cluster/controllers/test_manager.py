@@ -48,7 +48,7 @@ async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Control
     async with httpx.AsyncClient() as http:
         controllers = ControllerManager(cast(Any, replica), http=http, policies={"test": (policy, 5.0)})
         task = asyncio.create_task(controllers.run())
-        while not controllers.reports["test"].rounds:
+        while not (controllers.reports["test"].rounds or controllers.reports["test"].failed_rounds):
             await asyncio.sleep(0)
         task.cancel()
     return replica, controllers, seen
@@ -79,7 +79,7 @@ async def test_a_rejected_command_is_not_proposed_again_after_every_entry() -> N
             cast(Any, replica), http=http, policies={"test": (lambda state: [wanted], 60.0)}
         )
         task = asyncio.create_task(controllers.run())
-        while not controllers.reports["test"].rounds:
+        while not (controllers.reports["test"].rounds or controllers.reports["test"].failed_rounds):
             await asyncio.sleep(0)
         for _ in range(20):
             replica.advance_time(100)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import httpx
 
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine.commands import Command
 from tests.simulation.raft.loop import Clock
 from tests.simulation.raft.world import World
 
@@ -30,7 +29,7 @@ class Policies(ControllerManager):
         self._voter = voter
         self._world = world
 
-    async def _propose_batch(self, name: str, commands: Sequence[Command]) -> int:
+    async def _propose_batch(self, name: str, commands: Sequence[Any]) -> Any:
         led_ago = self._world.now - self._voter.led_at
         if led_ago > LOOK_S:
             self._world.fail(f"the controller {name} of {self._voter.name} acted {led_ago:.1f} s after it had led")

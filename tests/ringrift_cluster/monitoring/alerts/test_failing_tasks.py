@@ -1,10 +1,11 @@
-"""A controller that keeps crashing is an alert on every node, until the controller succeeds."""
+"""A controller that keeps crashing or being rejected is an alert on every node, until the controller succeeds."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
+from itertools import count, islice
 
 import httpx
 import pytest
@@ -15,8 +16,9 @@ from ringrift_cluster.controllers import manager
 from ringrift_cluster.monitoring.alerts.summary import find_health_alerts
 from ringrift_cluster.node.problem_reports import NodeProblemReporter
 from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, TaskReport
-from statemachine.commands import Command
-from statemachine.commands.cluster import PauseCluster
+from statemachine.commands import Command, command_wire_name
+from statemachine.commands.cluster import ChangeSetting, PauseCluster
+from statemachine.commands.work import AddWork
 from statemachine.feature_levels import FAILING_TASKS
 from statemachine.replica import NoLeader
 from statemachine.state import State
@@ -30,6 +32,8 @@ class CrashingLeader:
 
     def __init__(self, http: httpx.AsyncClient) -> None:
         self.is_broken = True
+        #: The first of these commands is proposed in each run.
+        self.commands: Iterable[Command] = ()
         self.replica = MemoryReplica()
         self.replica.commit_commands(join_node("a"))
         self.controllers = manager.ControllerManager(
@@ -43,7 +47,7 @@ class CrashingLeader:
     def _decide(self, state: State) -> list[Command]:
         if self.is_broken:
             raise KeyError("champion")
-        return []
+        return list(islice(self.commands, 1))
 
     def _collect_errors(self) -> dict[str, str]:
         return {"training": self.report.persistent_error} if self.report.persistent_error else {}
@@ -88,6 +92,31 @@ async def test_the_alert_outlasts_a_pause_and_ends_with_a_success(leader: Crashi
 async def test_the_report_of_a_silent_node_is_ignored(leader: CrashingLeader) -> None:
     leader.replica.advance_time(leader.replica.machine.state.timing.suspect_after_ms + 1)
     assert "task_failing" not in leader.read_alerts_of_follower()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [AddWork("w" * 97, "selfplay"), AddWork("w", "selfplay", template="none"), ChangeSetting("timing", "{}", 9)],
+    ids=["too long", "invalid", "always stale"],
+)
+async def test_a_controller_whose_commands_keep_being_rejected_is_failing(
+    leader: CrashingLeader, command: Command
+) -> None:
+    leader.is_broken = False
+    await leader.run_and_report(2)
+    leader.commands = [command]
+    await leader.run_and_report(PERSISTENT_FAILURE_COUNT + 2)
+    assert mentions(leader.read_alerts_of_follower()["task_failing"], "training", command_wire_name(command))
+
+
+async def test_rejections_that_stale_state_explains_are_no_failures(leader: CrashingLeader) -> None:
+    leader.is_broken = False
+    await leader.run_and_report(2)
+    failed_rounds = leader.report.failed_rounds
+    leader.commands = (ChangeSetting("timing", "{}", version) for version in count(9))
+    await leader.run_and_report(2 * PERSISTENT_FAILURE_COUNT)
+    assert leader.controllers.refusals["conflict"] >= PERSISTENT_FAILURE_COUNT
+    assert leader.report.failed_rounds == failed_rounds
 
 
 def test_occasional_crashes_and_leader_changes_are_not_persistent() -> None:
