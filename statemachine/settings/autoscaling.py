@@ -63,7 +63,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine that the provider lists under one of this cluster's names, or listed within the last day."""
+    """A machine that the provider lists under one of this cluster's names, or listed recently."""
 
     #: The machine type. Empty if the machine was never in the cluster's inventory.
     type: Short

@@ -85,6 +85,8 @@ class ProviderMachineListing(Struct, frozen=True):
     queued: Collection[str] = ()
     #: The queued pilots that will not start by waiting.
     blocked: Mapping[str, PilotBlock] = {}
+    #: The machines that the provider has declined to create, for example because their type was sold out.
+    declined: Collection[str] = ()
 
 
 def update_rentals(
@@ -102,6 +104,8 @@ def update_rentals(
     )
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
+        if name in report.declined and machine is None:
+            continue
         if machine is None:
             new = _update_rental_of_untracked_machine(name, old, now_ms, prefixes, report)
         elif machine.rented is not None:
@@ -111,7 +115,7 @@ def update_rentals(
             new = _update_rental_of_tracked_machine(name, old, machine, machine.rented, state, policy, report)
         else:
             new = None  # An operator has marked the machine as not rented.
-        if old is not None and not old.gone:
+        if old is not None and not old.gone and name not in report.declined:
             has_ended = new is None or new.gone
             has_new_price = new is not None and _get_current_hourly_cost_cents(new) != _get_current_hourly_cost_cents(
                 old

@@ -36,6 +36,7 @@ from ringrift_cluster.extensions.autoscaler.provider import (
 from ringrift_cluster.extensions.autoscaler.reconcile import PILOT_TOKEN_PREFIX, ScalingPlan
 from ringrift_cluster.extensions.autoscaler.state_writer import ScalingStateWriter
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
+from ringrift_cluster.supervise import CommandRejected
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RevokeToken
 from statemachine.feature_levels import PRICE_HISTORY, TERMINATION_CONSENT
@@ -75,12 +76,13 @@ class ScalingPlanExecutor:
     def __init__(
         self,
         replica: Replica,
+        writer: ScalingStateWriter,
         access: AutoscalerNodeSettings,
         monotonic_s: Callable[[], float],
         fresh_name: Callable[[], str],
     ) -> None:
         self._replica = replica
-        self._writer = ScalingStateWriter(replica)
+        self._writer = writer
         self._access = access
         self._monotonic_s = monotonic_s
         self._fresh_name = fresh_name
@@ -222,19 +224,20 @@ class ScalingPlanExecutor:
     async def _create_join_token(self, name: str, policy: Autoscaling, offer: MachineOffer) -> str:
         """Create a machine's join token and return its secret."""
         secret = generate_secret()
+        command: CreateEphemeralJoinToken | CreateToken
         if offer.is_batch_queue_job:
             # A pilot can wait for days, and joins again after a requeue. Its token is revoked when the pilot is gone.
-            pilot_token = CreateEphemeralJoinToken(PILOT_TOKEN_PREFIX + name, hash_secret(secret), uses=1)
-            await self._writer.propose_command(pilot_token)
-            return secret
-        token = CreateToken(
-            name=f"{name}-{self._fresh_name()}",
-            scope=Scope.JOIN,
-            sha256=hash_secret(secret),
-            expires_in_ms=get_node_join_timeout_ms(policy),
-            uses=1,
-        )
-        await self._writer.propose_command(token)
+            command = CreateEphemeralJoinToken(PILOT_TOKEN_PREFIX + name, hash_secret(secret), uses=1)
+        else:
+            command = CreateToken(
+                name=f"{name}-{self._fresh_name()}",
+                scope=Scope.JOIN,
+                sha256=hash_secret(secret),
+                expires_in_ms=get_node_join_timeout_ms(policy),
+                uses=1,
+            )
+        if not await self._writer.propose_command(command):
+            raise CommandRejected(f"{name} was not launched, because its join token was rejected")
         return secret
 
 

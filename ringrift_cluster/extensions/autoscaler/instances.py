@@ -163,6 +163,7 @@ def choose_next_machine_step(
     late_ms: int,
     hurry: bool,
     over_budget: bool = False,
+    rentals: Rentals | None = None,
 ) -> Step | None:
     """Choose the next step for a machine. `instances` are the provider's list entries for the machine.
 
@@ -182,7 +183,7 @@ def choose_next_machine_step(
     if is_ending:
         is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price_cents(state, name))
         may_lose_games = is_paid and (hurry or over_budget)
-        reason = explain_why_termination_is_blocked(state, name, over_budget=may_lose_games, gone=gone)
+        reason = explain_why_termination_is_blocked(state, name, over_budget=may_lose_games, gone=gone, rentals=rentals)
         if reason:
             return _choose_drain_step(state, name, reason, hurry=hurry)
         if destroy_call is not None and not _is_destroy_retry_due(state, name, destroy_call, instances, late_ms):
@@ -230,7 +231,7 @@ def _is_destroy_retry_due(
 
 
 def explain_why_termination_is_blocked(
-    state: State, node: str, *, over_budget: bool = False, gone: bool = False
+    state: State, node: str, *, over_budget: bool = False, gone: bool = False, rentals: Rentals | None = None
 ) -> str:
     """Return the reason why a node's machine must not be terminated yet, or an empty string if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
@@ -242,7 +243,9 @@ def explain_why_termination_is_blocked(
     if is_alive and job_count:
         noun = "job" if job_count == 1 else "jobs"
         return f"the node is running {job_count} {noun}"
-    artifacts = scaling_policy.list_artifacts_blocking_termination(state, node, over_budget=over_budget)
+    artifacts = scaling_policy.list_artifacts_blocking_termination(
+        state, node, over_budget=over_budget, rentals=rentals
+    )
     if artifacts:
         summary = last_copies.summarize_last_copies(state, node, artifacts)
         return f"the node has the last copy of {last_copies.describe_last_copies(summary)}"

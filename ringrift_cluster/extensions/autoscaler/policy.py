@@ -220,16 +220,19 @@ def compute_idle_start_times(
     return idle_since_ms
 
 
-def list_artifacts_blocking_termination(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
+def list_artifacts_blocking_termination(
+    state: State, node: str, *, over_budget: bool, rentals: Rentals | None = None
+) -> list[Artifact]:
     """Return the artifacts that block a machine's termination because it has their last copy.
 
-    If the budget is exceeded, game files block the termination only for one copying period.
+    If the budget is exceeded, game files block the termination only for one copying period. The leader
+    passes its own `rentals`, so that this period also ends while the records cannot be saved.
     """
     artifacts = last_copies.last_copies_on_node(state, node) if node in state.peers else []
     if not over_budget:
         return artifacts
     expired_ms = state.now_ms - last_copies.COPY_MS
-    rental = state.rentals.machines.get(node)
+    rental = (rentals or state.rentals).machines.get(node)
     # If the termination was just requested, its time is not recorded until after this pass.
     termination_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
     is_alive = is_node_alive(state, node)

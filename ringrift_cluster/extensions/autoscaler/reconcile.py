@@ -134,6 +134,7 @@ def build_scaling_plan(
             late_ms=policy.late_ms,
             hurry=is_budget_nearly_exhausted,
             over_budget=is_over_budget,
+            rentals=leader_state.rentals,
         )
         is_listed_by_name = any(instance.name == name for instance in listed_instances)
         if name.startswith(earlier_prefixes) and is_listed_by_name and not rental_terms[name].ending:
@@ -151,7 +152,8 @@ def build_scaling_plan(
         for name in queued
         if all(instance.blocked for instance in present[name])
     }
-    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued, blocked)
+    declined = {name for name, call in view.calls.items() if call.created_nothing and name not in present}
+    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued, blocked, declined)
     new_rentals = rentals.update_rentals(leader_state.rentals, state, policy, view.cluster_id, report)
     demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}

@@ -28,6 +28,7 @@ from ringrift_cluster.extensions.autoscaler.reconcile import (
     ScalingPlan,
     build_scaling_plan,
 )
+from ringrift_cluster.extensions.autoscaler.record_limits import drop_excess_records
 from ringrift_cluster.extensions.autoscaler.state_writer import ScalingStateWriter
 from ringrift_cluster.supervise import TaskReport
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
@@ -66,7 +67,7 @@ class Autoscaler:
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._writer = ScalingStateWriter(replica)
-        self._executor = ScalingPlanExecutor(replica, access, monotonic_s, fresh_name)
+        self._executor = ScalingPlanExecutor(replica, self._writer, access, monotonic_s, fresh_name)
         #: The latest decision; None if this node is not the leader or has not polled yet.
         self.decision: ScalingDecision | None = None
         #: The `autoscaling` setting as of the last poll.
@@ -79,10 +80,13 @@ class Autoscaler:
         self._leader_state = LeaderScalingState()
         #: The last plan's `rentals` setting and the version that it replaces; None if the plan does not change it.
         self._rentals_update: tuple[Rentals, int] | None = None
+        #: The version of the `rentals` setting that this leader failed to replace. Its own records are then newer.
+        self._outdated_rentals_version: int | None = None
         self._offers: list[MachineOffer] = []
         self._offers_command: tuple[str, ...] = ()
         self._offers_at_s = 0.0
         self._executor.reset_leader_state()
+        self._writer.pop_rejection()
 
     def metrics(self) -> dict[str, float]:
         """Return the suggested number of workers as a metric. The value is 0 unless this node is the leader."""
@@ -149,13 +153,21 @@ class Autoscaler:
             return  # Leadership changed while waiting for the provider.
 
         if policy.enabled and provider is not None and not policy.dry_run:
-            if self._rentals_update is not None:
-                await self._writer.save_rentals_setting(*self._rentals_update)
-            await self._executor.execute_plan(provider, policy, plan, may_rent=failure is None)
+            # Without saved records, a new leader could exceed the budgets. Terminations do not depend on the records.
+            has_saved_records = await self._save_rental_records()
+            await self._executor.execute_plan(provider, policy, plan, may_rent=has_saved_records and failure is None)
         elif policy.enabled and (plan.decision.rent or plan.decision.end):
             log.info("event=scaling_not_done detail=%s", report.does)
-        if failure is not None:
-            raise failure
+        rejection = self._writer.pop_rejection()
+        if error_of_round := failure or rejection:
+            raise error_of_round
+
+    async def _save_rental_records(self) -> bool:
+        """Store the last plan's records if they have changed, and return whether the stored records are current."""
+        update = self._rentals_update
+        has_failed = update is not None and not await self._writer.save_rentals_setting(*update)
+        self._outdated_rentals_version = update[1] if update is not None and has_failed else None
+        return not has_failed
 
     def _compute_scaling_plan(
         self, state: State, policy: Autoscaling, listed: list[ProviderInstance] | None, listed_at_ms: int
@@ -163,13 +175,7 @@ class Autoscaler:
         executor = self._executor
         if executor.last_termination_ms < 0:
             executor.last_termination_ms = state.now_ms
-        # Records that the cluster's feature level cannot store are kept in the leader's memory.
-        leader_state = self._leader_state
-        if state.cluster.supports(MACHINE_TYPE_RECORDS):
-            leader_state = replace(leader_state, rentals=state.rentals)
-        elif state.cluster.supports(RENTAL_RECORDS):
-            rentals = replace(state.rentals, types=leader_state.rentals.types)
-            leader_state = replace(leader_state, rentals=rentals)
+        leader_state = replace(self._leader_state, rentals=self._select_current_records(state))
 
         unavailable_types = executor.get_unavailable_machine_types()
         pilot_types = set()
@@ -191,6 +197,15 @@ class Autoscaler:
         self._leader_state = plan.leader_state
         executor.prune_finished_provider_calls(plan)
         return plan
+
+    def _select_current_records(self, state: State) -> Rentals:
+        """Return the stored records. The leader's memory supplies those that the cluster could not store."""
+        remembered = self._leader_state.rentals
+        if not state.cluster.supports(RENTAL_RECORDS) or self._outdated_rentals_version == _get_rentals_version(state):
+            return remembered
+        if not state.cluster.supports(MACHINE_TYPE_RECORDS):
+            return replace(state.rentals, types=remembered.types)
+        return state.rentals
 
     async def _refresh_stale_machine_offers(
         self, provider: Provider, command: tuple[str, ...]
@@ -230,11 +245,14 @@ def _compute_rentals_update(state: State, rentals: Rentals) -> tuple[Rentals, in
         return None
     if not state.cluster.supports(MACHINE_TYPE_RECORDS):
         rentals = replace(rentals, types={})
-    if rentals == state.rentals:
-        return None
+    if rentals != state.rentals:
+        rentals = drop_excess_records(rentals, state.machines(), state.cluster.feature_level)
+    return None if rentals == state.rentals else (rentals, _get_rentals_version(state))
+
+
+def _get_rentals_version(state: State) -> int:
     setting = state.settings.get("rentals")
-    version = setting.version if setting is not None else 0
-    return rentals, version
+    return setting.version if setting is not None else 0
 
 
 def _describe_decision(policy: Autoscaling, decision: ScalingDecision) -> str:

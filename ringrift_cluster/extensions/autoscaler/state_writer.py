@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 
 from ringrift_cluster.fleet.inventory import PREFIX
-from statemachine.commands import Command, encode_command
-from statemachine.commands.cluster import ChangeSetting
+from ringrift_cluster.supervise import CommandRejected
+from statemachine.commands import Command, command_wire_name, encode_command
+from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
 from statemachine.errors import Code, Rejected
-from statemachine.replica import Replica, ReplicaError
+from statemachine.feature_levels import LARGE_SETTINGS
+from statemachine.replica import TRANSIENT_ERRORS, Replica, ReplicaError
 from statemachine.settings import Machine, Rentals
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
@@ -17,21 +19,34 @@ log = logging.getLogger("ringrift.scaling")
 
 
 class ScalingStateWriter:
-    """Proposes commands for the autoscaler. A change that loses to a concurrent update is rejected and logged."""
+    """Proposes commands for the autoscaler.
+
+    A rejected command raises no exception, because it must not keep the rest of the round from terminating machines.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
+        self._rejection: CommandRejected | None = None
 
-    async def save_rentals_setting(self, rentals: Rentals, expected_version: int) -> None:
-        """Store the `rentals` setting.
+    def pop_rejection(self) -> CommandRejected | None:
+        """Return the first rejection since the last call."""
+        rejection, self._rejection = self._rejection, None
+        return rejection
 
-        Raises ReplicaError if the update is rejected, for example because of a concurrent change.
-        """
-        if not await self._change_setting("rentals", settings_codec.encode(rentals), expected_version):
-            raise ReplicaError(
-                "this autoscaling round was skipped because the update of the `rentals` setting was rejected; "
-                "see `event=scaling_refused` in the node log"
-            )
+    async def save_rentals_setting(self, rentals: Rentals, expected_version: int) -> bool:
+        """Store the `rentals` setting, and return whether that succeeded."""
+        value = settings_codec.encode(rentals)
+        level = (await self._replica.read(lambda state: state.cluster.feature_level)).value
+        if len(value) <= get_max_setting_chars(level):
+            return await self._change_setting("rentals", value, expected_version)
+        machine_count = sum(not rental.gone for rental in rentals.machines.values())
+        remedy = "lower autoscaling.max_nodes" if level >= LARGE_SETTINGS else "raise the cluster's feature level"
+        self._record_rejection(
+            "too_large",
+            f"the records of {machine_count} rented machines exceed the limit of {get_max_setting_chars(level)} "
+            f"characters for the setting `rentals`, so no machines are launched; {remedy}",
+        )
+        return False
 
     async def replace_inventory_entry(self, name: str, machine: Machine | None, before: Machine | None) -> bool:
         """Update a machine's inventory entry if it still equals `before`. A `machine` of None removes the entry."""
@@ -55,10 +70,19 @@ class ScalingStateWriter:
 
     async def propose_command(self, command: Command) -> bool:
         """Propose a command and return whether it was accepted."""
-        proposal = await self._replica.propose([encode_command(command)])
-        (result,) = proposal.results
-        if not isinstance(result, Rejected):
-            return True
-        level = logging.INFO if result.code in (Code.CONFLICT, Code.ILLEGAL_TRANSITION) else logging.WARNING
-        log.log(level, "event=scaling_refused code=%s detail=%s", result.code, result.detail)
-        return False
+        try:
+            (result,) = (await self._replica.propose([encode_command(command)])).results
+        except TRANSIENT_ERRORS:
+            raise
+        except ReplicaError as error:
+            result = Rejected(Code.INVALID, str(error))
+        if isinstance(result, Rejected):
+            self._record_rejection(result.code, f"{command_wire_name(command)} was rejected: {result.detail}")
+        return not isinstance(result, Rejected)
+
+    def _record_rejection(self, code: str, detail: str) -> None:
+        # A command that has lost to a concurrent update is planned again in the next poll.
+        is_race = code in (Code.CONFLICT, Code.ILLEGAL_TRANSITION)
+        log.log(logging.INFO if is_race else logging.WARNING, "event=scaling_refused code=%s detail=%s", code, detail)
+        if not is_race:
+            self._rejection = self._rejection or CommandRejected(detail)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,11 @@ from ringrift_cluster.extensions.autoscaler.provider import (
 )
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.supervise import TaskReport
+from statemachine.commands import decode_command, explain_invalid_command, required_feature_level
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.replica import CommittedProposal, ReplicaError
 from statemachine.settings import Autoscaling
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
@@ -69,11 +73,27 @@ class Cloud:
             self.machines.pop(machine.name, None)
 
 
+class ValidatingReplica(MemoryReplica):
+    """Refuses the commands that a leader would not append, and the changes of the settings in `frozen_settings`."""
+
+    frozen_settings: Collection[str] = ()
+
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
+        for data in commands:
+            if problem := explain_invalid_command(data):
+                raise ReplicaError(problem)
+            command = decode_command(data)
+            is_frozen = isinstance(command, ChangeSetting) and command.name in self.frozen_settings
+            if is_frozen or required_feature_level(command) > self.machine.state.cluster.feature_level:
+                raise ReplicaError("the command is invalid")
+        return await super().propose(commands)
+
+
 class Site:
     """A one-node cluster with 20 pending items, a cloud and an autoscaler."""
 
     def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, **policy: Any) -> None:
-        self.replica, self.cloud, self.report = MemoryReplica(level=level), Cloud(), TaskReport("scaling")
+        self.replica, self.cloud, self.report = ValidatingReplica(level=level), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
         work = (add_work(f"w{n}", template="run") for n in range(20))
         self.replica.commit_commands(change_setting("autoscaling", wanted), define_template(), join_node("n"), *work)
@@ -89,9 +109,11 @@ class Site:
     async def poll(self, scaler: Autoscaler | None = None, *, times: int = 1, each_ms: int = 0) -> None:
         """Poll `times` times, sending heartbeats from the live nodes between polls."""
         for _ in range(times):
-            await (scaler or self.scaler).poll(self.report)
-            for _ in range(20):
-                await asyncio.sleep(0)
+            try:
+                await (scaler or self.scaler).poll(self.report)
+            finally:
+                for _ in range(20):
+                    await asyncio.sleep(0)
             if each_ms:
                 self.replica.advance_time(each_ms)
                 self.replica.commit_commands(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(self.up))))
