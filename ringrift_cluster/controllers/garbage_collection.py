@@ -14,7 +14,7 @@ from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.deletion.resources import list_configs_being_purged
-from statemachine.feature_levels import OUTPUT_EXPIRY
+from statemachine.feature_levels import MANUAL_PROMOTIONS, OUTPUT_EXPIRY
 from statemachine.models import registry as model_registry
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import get_artifact_origin
@@ -135,6 +135,8 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
 
     max_rejected = state.retention.rejected_models
     excess = [digest for digests in (rejected, skipped) for digest in digests[: max(len(digests) - max_rejected, 0)]]
+    if _keeps_candidates_for_manual_promotion(state):
+        excess = []
     for digests, reason in (
         (excess, f"never promoted, and beyond the limit of {max_rejected} rejected models"),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
@@ -142,6 +144,12 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
         for digest in digests:
             if digest in state.artifacts:
                 yield digest, reason
+
+
+def _keeps_candidates_for_manual_promotion(state: State) -> bool:
+    """An earlier release tested no candidate while promotions were disabled, so an upgrade must not expire them."""
+    is_upgraded = state.cluster.supports(MANUAL_PROMOTIONS) and not state.cluster.was_created_with(MANUAL_PROMOTIONS)
+    return is_upgraded and not state.controller("promotion").enabled
 
 
 def _find_expired_training_states(state: State) -> Iterator[Expiry]:

@@ -86,8 +86,12 @@ def count_games_to_retain(state: State, key: str, config: GameConfig, totals: To
     training, limits = config.training, get_program_limits(state, key)
     # The result must not fall when a training job takes the waiting games.
     window_games = count_window_games(state, key, config, replace(totals, games_at_training=totals.games))
-    # A limit of the trainer can be temporary or wrong, but a deletion is final.
     unlimited_games = compute_window_size_in_games(training, totals.champion_game_count)
+    if not state.cluster.was_created_with(PROGRAM_LIMITS):
+        # An upgrade must not delete the games that an earlier release, which knew no limits, would have kept.
+        generation_games = training.games_between if training.is_automatic("window_games") else 0
+        window_games = max(window_games, unlimited_games, generation_games)
+    # A limit of the trainer can be temporary or wrong, but a deletion is final.
     window_games = max(window_games, training.window_games, min(limits.peak_window_games, unlimited_games))
     games = state.retention.window_multiple * window_games
     # A branch with a new network counts all of its parent's games as untrained.

@@ -6,12 +6,25 @@ from pathlib import Path
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.raft.recovery import read_state_offline
+from statemachine.cluster import control
+from statemachine.commands import encode_command
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.entries import encode_entry
+from statemachine.errors import Done
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.schema.peers import PeerStatus
+from statemachine.types import Beat
 from tests.compat.released.interface import list_closed_sets, lost, metrics, offered
 from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
 
+HOUR_MS = 3_600_000
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
 
 
@@ -78,6 +91,43 @@ def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release,
 def test_every_row_that_a_release_stored_is_there(release, data):
     wanted = json.loads((release / "rows.json").read_text())
     assert [*changed(wanted, rows(data / "v1"))] == []
+
+
+def collect_surviving_rows(directory, *, raises_level):
+    """Run retention for 40 days on upgraded nodes, and return the keys of the rows that exist on each day."""
+    machine = read_state_offline(directory, None)
+    state = machine.state
+
+    def commit(*commands, elapsed_ms=0):
+        cluster = state.cluster
+        encoded_commands = [encode_command(command) for command in commands]
+        entry = encode_entry(cluster.clock_term, cluster.clock_elapsed_ms + elapsed_ms, encoded_commands)
+        return machine.apply(machine.index + 1, machine.term, entry)
+
+    nodes = [peer for peer in state.peers.values() if peer.status is not PeerStatus.DEAD]
+    beats = RecordHeartbeats(
+        tuple(
+            Beat(peer.peer, peer.incarnation, replace(peer.facts, feature_level=SUPPORTED_FEATURE_LEVEL))
+            for peer in nodes
+        )
+    )
+    commit(beats)
+    if raises_level:
+        assert [type(result) for result in commit(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))] == [Done]
+    surviving_rows = set()
+    for hour in range(40 * 24):
+        commit(beats, elapsed_ms=HOUR_MS)
+        commit(*expire_artifacts(state))
+        if hour % 24 == 0:
+            surviving_rows |= {(hour, table, key) for table, keys in state.tables.items() for key in keys}
+    return {row for row in surviving_rows if row[1] != "events"}
+
+
+def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monkeypatch):
+    monkeypatch.setattr(control, "MAX_STEP_MS", HOUR_MS)
+    kept_rows = collect_surviving_rows(data / "v1", raises_level=False)
+    assert any(table == "artifacts" for _, table, _ in kept_rows)
+    assert kept_rows - collect_surviving_rows(data / "v1", raises_level=True) == set()
 
 
 def test_a_backup_of_a_release_becomes_a_cluster(data):

@@ -37,6 +37,7 @@ from statemachine.work.window_size import (
     count_window_games,
     find_memory_capacity,
 )
+from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.gangs import assign_gang, join_gang_node, start_gang
 from tests.support.state_machine import (
     CONFIG,
@@ -61,8 +62,10 @@ HOUR_MS = 3_600_000
 
 
 class SizedCluster(LineCluster):
-    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, other_nodes: str = "b") -> None:
+    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, other_nodes: str = "b", is_new: bool = True) -> None:
         super().__init__(keeps_state=False, level=level)
+        if is_new:
+            self.apply_steps(CREATE_CLUSTER)
         self.apply_steps(*map(join_node, other_nodes), change_setting("timing", Timing(backoff_ms=1)))
         self.apply_steps(change_setting("limits", Limits(failures_before_hold=100)))
         self.configure()
@@ -364,6 +367,19 @@ def test_retention_follows_a_smaller_window_over_days() -> None:
         earlier_limits = replace(row.limits, peak_at_ms=row.limits.peak_at_ms - 2 * HOUR_MS)
         cluster.state.timings[CONFIG] = replace(row, limits=earlier_limits)
     assert (retained_games[0], retained_games[-1]) == pytest.approx((240_000, 120_000), rel=0.02)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize("cause", ["memory", "failure"])
+def test_a_limit_of_the_trainer_lowers_the_retention_only_of_a_new_cluster(cause: str, is_new: bool) -> None:
+    cluster = SizedCluster(is_new=is_new)
+    unlimited_games = cluster.count_retained()
+    for _ in range(2):
+        cluster.succeed(1_700, capacity=1_600 if cause == "memory" else 10**9)
+    if cause == "failure":
+        cluster.fail(2_000)
+    assert cluster.count_window() == 1_700
+    assert (cluster.count_retained() < unlimited_games) == is_new
 
 
 def test_a_limited_window_is_not_rounded_up_to_whole_files() -> None:

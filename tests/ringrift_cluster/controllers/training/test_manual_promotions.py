@@ -19,6 +19,7 @@ from statemachine.models.rejections import was_skipped
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import Controller
 from statemachine.types import Evidence
+from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, GrowingFleet
 from tests.support.stage_states import build_fleet_with_one_config
@@ -50,17 +51,19 @@ def train_to_limit(fleet: Fleet, generations: int) -> list[Model]:
     return [fleet.state.models[digest] for _, digest in fleet.state.index.models[CONFIG]]
 
 
-@pytest.mark.parametrize("promote", ["test", "always"])
+@pytest.mark.parametrize(("promote", "is_upgraded"), [("test", False), ("always", False), ("always", True)])
 def test_a_new_config_trains_to_its_limit_and_keeps_the_newest_candidate_that_passed(
-    fleet: Fleet, promote: str
+    fleet: Fleet, promote: str, is_upgraded: bool
 ) -> None:
+    if not is_upgraded:
+        fleet.apply(CREATE_CLUSTER)
     config = fleet.state.stored_configs[CONFIG]
     fleet.apply(change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote=promote))))
     first, oldest, *_, newest = train_to_limit(fleet, 5)
     assert (first.status, newest.generation) == (ModelStatus.CHAMPION, 5)
     assert list_withheld_candidates(fleet.state, CONFIG)[-1] == newest.digest
     assert was_skipped(oldest)
-    assert oldest.digest not in fleet.state.artifacts
+    assert (oldest.digest in fleet.state.artifacts) == is_upgraded
     assert len(fleet.state.index.tests.get(newest.digest, ())) == (promote == "test")
 
     fleet.apply(PromoteModel(CONFIG, newest.digest, first.digest, Evidence("operator", note="passed")))
