@@ -2,32 +2,42 @@
 
 The longest interval without progress is recorded for each successful job. If a job never reports progress, that
 interval is its whole run time. A running job is considered hung if it makes no progress for three times the median
-interval of its work type and config. A job on a node that may be slower gets more time.
+interval of its work type, config and job template. A job on a node that may be slower gets more time.
 """
 
 from __future__ import annotations
 
 from statistics import median_high
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from statemachine.accounting.depth_scaling import count_units_per_game, read_job_depth
 from statemachine.accounting.durations import MAX_NODE_SLOWDOWN, estimate_duration, measure_slowdowns_percent
 from statemachine.accounting.speed_groups import find_group, find_own_group
 from statemachine.accounting.speeds import job_device_name
+from statemachine.feature_levels import TEMPLATE_PACES
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import ProgressGapHistory
 from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.txn import Txn
 
-#: Maximum and minimum number of recorded intervals per work type and config. Below the minimum, hangs are not detected.
+#: Maximum and minimum number of recorded intervals in a history. Below the minimum, hangs are not detected.
 MAX_GAP_SAMPLES = 15
 MIN_GAP_SAMPLES = 3
 HANG_FACTOR = 3
 NEW_NODE_HANG_FACTOR = 2 * MAX_NODE_SLOWDOWN
 
 
-def build_progress_history_key(work_type: str, config: str) -> str:
-    return f"{work_type} {config}"
+def _build_empty_history(state: State, job: Job) -> ProgressGapHistory:
+    template = state.work[job.work].spec.template if state.cluster.supports(TEMPLATE_PACES) else ""
+    return ProgressGapHistory(job.work_type, job.config, template=template or UNSET)
+
+
+def find_progress_history(state: State, job: Job) -> ProgressGapHistory | None:
+    """Return the pauses of the successful jobs that are similar to this one."""
+    return state.paces.get(_build_empty_history(state, job).key)
 
 
 def record_longest_time_without_progress(txn: Txn, job: Job) -> None:
@@ -35,12 +45,12 @@ def record_longest_time_without_progress(txn: Txn, job: Job) -> None:
     if not job.progress_at_ms:
         return  # The job finished before it was reported as running.
     longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
-    key = build_progress_history_key(job.work_type, job.config)
-    pace = txn.paces.get(key)
+    new_pace = replace(_build_empty_history(txn.state, job), silences_ms=(longest_gap_ms,))
+    pace = txn.paces.get(new_pace.key)
     if pace is None:
-        txn.paces.put(key, ProgressGapHistory(job.work_type, job.config, (longest_gap_ms,)))
+        txn.paces.put(new_pace.key, new_pace)
     else:
-        txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
+        txn.paces.change(pace.key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
 
 
 def hang_timeout_ms(pace: ProgressGapHistory | None, floor_ms: int) -> int:
@@ -108,7 +118,7 @@ def explain_if_hung(state: State, job: Job) -> str:
         return ""
     # Give a node that has just reconnected time to report the progress of its jobs.
     stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
-    pace = state.paces.get(build_progress_history_key(job.work_type, job.config))
+    pace = find_progress_history(state, job)
     limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < max(limit, compute_search_allowance_ms(state, job)):
         return ""

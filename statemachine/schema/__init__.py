@@ -11,7 +11,7 @@
     standings   config a b               PairStanding        sums of the matches that are not voided
     gauntlets   gauntlet id              Gauntlet            the gauntlet controller, completed evaluations
     totals      config                   Totals              completed jobs
-    paces       type config              ProgressGapHistory  completed jobs
+    paces       type config template     ProgressGapHistory  completed jobs
     plans       plan id                  Plan                clients, the plan controller
     speeds      type jobs config device  Speed               completed jobs
     usage       type device config       Usage               finished jobs
@@ -170,7 +170,7 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "events": lambda row: str(row.seq),
     "tokens": attrgetter("name"),
     "voters": lambda row: VOTERS_KEY,
-    "paces": lambda row: f"{row.work_type} {row.config}",
+    "paces": attrgetter("key"),
     "plans": attrgetter("spec.plan"),
     "searches": attrgetter("spec.search"),
     "speeds": lambda row: speed_key(row.work_type, row.config, row.device, row.sharers),

@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     PROGRESS_TIMES,
     RECORDED_RATINGS,
     SPENDING_ACCOUNTING,
+    TEMPLATE_PACES,
 )
 from statemachine.versioned_structs import SinceLevel
 
@@ -71,11 +72,17 @@ class Totals(Struct, frozen=True, gc=False):
 
 
 class ProgressGapHistory(Struct, frozen=True, gc=False):
-    """The longest time without progress in each recent successful job of a work type and config, oldest first."""
+    """The longest time without progress in each recent successful job of one kind, oldest first."""
 
     work_type: str
     config: str
     silences_ms: tuple[int, ...] = ()
+    #: Unset for the jobs of external workers, and in a history that all templates shared.
+    template: Annotated[str | UnsetType, SinceLevel(TEMPLATE_PACES)] = UNSET
+
+    @property
+    def key(self) -> str:
+        return f"{self.work_type} {self.config}" + (f" {self.template}" if self.template else "")
 
 
 class Speed(Struct, frozen=True, gc=False):

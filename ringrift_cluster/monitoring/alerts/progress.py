@@ -136,7 +136,7 @@ def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
 
 def _is_unusually_silent(state: State, job: Job) -> bool:
     """Programs report at their own intervals, or never, so a fixed limit cannot show that a job is stuck."""
-    history = state.paces.get(hung_jobs.build_progress_history_key(job.work_type, job.config))
+    history = hung_jobs.find_progress_history(state, job)
     silences_ms = history.silences_ms if history else ()
     max_silence_ms: float = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
     if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:

@@ -8,7 +8,7 @@ import pytest
 
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TEMPLATE_PACES
 from statemachine.jobs import hung_jobs
 from statemachine.schema.figures import ProgressGapHistory
 from statemachine.settings import Timing
@@ -16,19 +16,21 @@ from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
+    TEMPLATE,
     StateMachineCluster,
     add_work,
     assign_work,
     change_setting,
     claim_work,
     complete_job,
+    define_template,
     given,
     join_node,
     start_job,
 )
 from tests.support.timed_jobs import JOB_MS, TimedPipeline
 
-KIND = f"selfplay {CONFIG}"
+KIND = f"selfplay {CONFIG} {TEMPLATE}"
 numbers = count()
 
 
@@ -53,8 +55,8 @@ def told(cluster: StateMachineCluster, work: str, games: int) -> RecordHeartbeat
     return RecordHeartbeats((Beat(job.peer, 1, progress=(JobProgress(job.job, job.fence, {"games": games}),)),))
 
 
-def fleet(floor_ms: int = 60_000) -> StateMachineCluster:
-    return given(change_setting("timing", Timing(hung_floor_ms=floor_ms)), join_node("a", slots=8))
+def fleet(floor_ms: int = 60_000, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+    return given(change_setting("timing", Timing(hung_floor_ms=floor_ms)), join_node("a", slots=8), level=level)
 
 
 def run_well(cluster: StateMachineCluster, silence_ms: int) -> None:
@@ -101,6 +103,19 @@ def test_a_job_that_is_silent_for_too_long_hangs_and_the_evidence_says_how_long(
     assert mentions(said, 120, 40, 3, "games=7")
     cluster.apply_steps(told(cluster, "w1", 8))
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
+
+
+@pytest.mark.parametrize("level", [TEMPLATE_PACES - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_job_is_compared_only_with_the_jobs_of_its_template(level):
+    cluster = fleet(level=level).when(define_template("slow"))
+    for _ in range(3):
+        run_well(cluster, 1_000)
+    for name, template in (("same", TEMPLATE), ("other", "slow")):
+        cluster.apply_steps(add_work(name, template=template), assign_work(name, "a"), start_job(name))
+    cluster.advance_time(61_000, beating=("a",))
+    state = cluster.copy_via_snapshot().state
+    assert hung_jobs.explain_if_hung(state, cluster.job("same"))
+    assert bool(hung_jobs.explain_if_hung(state, cluster.job("other"))) == (level < TEMPLATE_PACES)
 
 
 def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back():

@@ -9,7 +9,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, QueueGames
 from statemachine.commands.jobs import CompleteJob, ReportInputTransfer, ReportOutputUpload
 from statemachine.feature_levels import PROGRESS_TIMES
-from statemachine.jobs.hung_jobs import build_progress_history_key
+from statemachine.jobs.hung_jobs import find_progress_history
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import LIVE_WORK
@@ -125,7 +125,7 @@ class StallOracle:
     def _has_outlasted_recent_jobs(self, job: Job) -> bool:
         """Simulated programs report no progress, so a much larger job looks like a stuck job."""
         state = self._world.state
-        history = state.paces.get(build_progress_history_key(job.work_type, job.config))
+        history = find_progress_history(state, job)
         durations_ms = history.silences_ms if history else ()
         return len(durations_ms) >= 3 and state.now_ms - job.started_at_ms > 3 * max(durations_ms)
 
