@@ -136,6 +136,11 @@ class State:
         return ClusterClock(cluster.clock_ms, cluster.wall_clock.gaps if cluster.wall_clock else ())
 
     @property
+    def is_created(self) -> bool:
+        """Whether the first voter configuration has been applied, which follows a new cluster's feature level."""
+        return bool(self.voters.voters)
+
+    @property
     def is_paused(self) -> bool:
         """Whether the cluster is paused. Unlike `cluster.paused`, it does not make the clock an input of a query."""
         return self.cluster.paused

@@ -48,22 +48,19 @@ RETRY_S = 0.2
 #: The reasons for leaving that `nodes` and `work show` print.
 HANDOVER_COMPLETE = "the node handed over its work"
 HANDOVER_INCOMPLETE = "the node stopped before it had uploaded all results and files"
-#: Time for the leader of a new cluster to raise the feature level.
-LEVEL_WAIT_S = 10.0
 
 
 async def require_ephemeral_node_support(resources: NodeResources) -> None:
     """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
-    required, deadline_s = EPHEMERAL_NODES, None
-    while (level := resources.replica.feature_level) < required:
+    while resources.replica.feature_level < EPHEMERAL_NODES:
         with contextlib.suppress(ReplicaError):
             await resources.replica.read_linearizable(lambda state: None)
-            deadline_s = deadline_s or resources.clock.boot_s() + LEVEL_WAIT_S
-            if resources.replica.feature_level < required and resources.clock.boot_s() > deadline_s:
-                raise AgentRefused(
-                    f"an ephemeral node requires feature level {required}, but the cluster is at level {level}; "
-                    "raise it with `ringrift-node cluster feature-level`, or start this node without --ephemeral"
-                )
+            if (level := resources.replica.feature_level) >= EPHEMERAL_NODES:
+                return
+            raise AgentRefused(
+                f"an ephemeral node requires feature level {EPHEMERAL_NODES}, but the cluster is at level {level}; "
+                "raise it with `ringrift-node cluster feature-level`, or start this node without --ephemeral"
+            )
         await asyncio.sleep(RETRY_S)
 
 

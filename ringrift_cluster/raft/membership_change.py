@@ -296,11 +296,9 @@ def _append_configuration_with_log_ids(voter: Voter, now: float) -> None:
     if configuration.index and all(v.log_id for v in configuration.voters):
         changes.complete = configuration
         return
-    if (
-        now - changes.led_since < RECORD_LOG_IDS_DELAY_S
-        or not _has_committed_in_current_term(voter)
-        or not _is_configuration_applied(voter)
-    ):
+    # A new cluster accepts no command until it has its first configuration, so that one is not delayed.
+    is_delayed = bool(configuration.index) and now - changes.led_since < RECORD_LOG_IDS_DELAY_S
+    if is_delayed or not _has_committed_in_current_term(voter) or not _is_configuration_applied(voter):
         return
     log_of = voter.membership.peer_log_id
     voters = tuple(v if v.log_id else VoterInfo(v.node, v.raft, v.url, log_of(v.node)) for v in configuration.voters)

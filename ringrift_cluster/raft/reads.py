@@ -27,9 +27,6 @@ class PendingReads:
 
     A linearizable read waits for a barrier: an entry without commands that is proposed after the read arrives and is
     applied on this voter before the read runs. All reads in one turn share a barrier.
-
-    In a new cluster, a linearizable read also waits for the first voter configuration. The first leader records the
-    feature level just before that entry, so an earlier read would make the API refuse features that the cluster has.
     """
 
     def __init__(self, proposals: ProposalQueue, timing: RaftTiming, clock: Callable[[], float]) -> None:
@@ -81,12 +78,9 @@ class PendingReads:
     def run_ready_reads(self, machine: StateMachine, applied: int, contact_age_s: float, now: float) -> None:
         """Run the reads whose requirements are met, and fail those that have timed out."""
         pending_reads, self._waiting = self._waiting, []
-        is_new_cluster = not machine.state.voters.index
         for read in pending_reads:
             fresh = read.consistency is not Consistency.FRESH or contact_age_s <= self._timing.fresh_s
-            if is_new_cluster and read.consistency is Consistency.LINEARIZABLE and now < read.deadline:
-                self._waiting.append(read)
-            elif applied >= read.at_least and fresh:
+            if applied >= read.at_least and fresh:
                 read.reader(machine)
             elif now >= read.deadline:
                 read.reader(self._build_stale_read_error(read, applied, contact_age_s))

@@ -77,9 +77,10 @@ class TimestampedVoterStatus:
 
 
 def is_ready(voter: Voter) -> bool:
-    """Return whether a leader is known and this voter has applied an entry of the current term."""
+    """Return whether a leader is known, the cluster exists, and this voter has applied an entry of this term."""
     return (
         prevote.get_current_leader_id(voter) is not None
+        and voter.machine.state.is_created
         and voter.journal.term_at(voter.raft.applied) == voter.raft.term
     )
 

@@ -278,6 +278,8 @@ class Voter:
     def _append_or_forward_proposals(self, now: float) -> None:
         raft, proposals = self.raft, self.proposals
         if raft.role == LEADER:
+            if not self.machine.state.is_created:
+                return  # A command or a read must not precede the entry that records a new cluster's feature level.
             idle, level = self.journal.last_index == raft.commit, self.machine.state.cluster.feature_level
             while (entry := proposals.build_next_entry(raft.term, now, level, idle=idle)) is not None:
                 self.sync_obj.append(entry.data)

@@ -34,6 +34,7 @@ from statemachine.replica import (
     ReadResult,
     ReplicaError,
     ReplicaStatus,
+    Stale,
     VoterConfiguration,
     VoterState,
 )
@@ -276,4 +277,7 @@ class RaftReplica:
 
         The file is retained for at least one minute after it was last requested. Raises Halted or Stale.
         """
+        if not self._voter.machine.state.is_created:
+            # A follower that loaded this state would be ready at feature level 1.
+            raise Stale("the cluster has not been created yet; retry shortly")
         return await self._run_on_consensus_thread(partial(snapshots.request_snapshot, self._voter, max_behind))

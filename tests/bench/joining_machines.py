@@ -63,7 +63,7 @@ def measure_games(cluster: TestCluster, project: Path, seconds: float) -> int:
     first_node.cpu_slots = 1
     voter.start()
     first_node.start()
-    wait_until(lambda: first_node.get("/status")["ready"] and first_node.get("/status")["feature_level"] > 1)
+    wait_until(lambda: first_node.get("/status")["ready"])
     print(run_command(voter, "projects", "add", str(project)))
     wait_until(lambda: read_total(voter, "training_jobs"), "the first training job", 3_600)
     for node in joining_nodes:

@@ -32,7 +32,6 @@ import numpy as np
 from executors.workloads import evaluation, games
 from executors.workloads.contract import StopSignal
 from executors.workloads.games.openspiel import OpenSpielGame
-from statemachine.feature_levels import OPENSPIEL_GAMES
 from tests.bench import gtp_opponents
 from tests.bench.openspiel import KEY, SIMULATIONS, cpu_seconds, searching_player
 from tests.compat.upgrade import unpack
@@ -69,7 +68,7 @@ def train_champions(
         try:
             for node in cluster.nodes.values():
                 node.start()
-            wait_until(lambda: voter.get("/status")["feature_level"] >= OPENSPIEL_GAMES, "the cluster's feature level")
+            wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready")
             run_command("games", "create", key, "--openspiel", rules, *values)
             before_import = os.times()
             if records:

@@ -17,7 +17,6 @@ import time
 from pathlib import Path
 from typing import Any
 
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.bench.openspiel import KEY, cpu_seconds
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
@@ -73,7 +72,7 @@ def main() -> None:
         try:
             for node in cluster.nodes.values():
                 node.start()
-            wait_until(lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the feature level")
+            wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready")
             print(run_command(voter, "configs", "create", KEY, "--openspiel", args.game), flush=True)
             *earlier_champions, last_champion = train_champions(cluster, voter, args.minutes)
             run_command(voter, "configs", "pause", KEY)

@@ -22,7 +22,6 @@ from statemachine import settings as st
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Rejected
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
@@ -215,14 +214,13 @@ class TestCluster:
 
     def start_nodes(self) -> None:
         """Start the nodes that are laid out, and wait until all of them are ready."""
-        # A new cluster is ready a moment before its leader raises the feature level, and before its nodes have joined.
+        # A new cluster is ready a moment before its nodes have joined.
         has_data = any((node.folder / "raft").exists() for node in self.nodes.values())
-        level = 1 if has_data else SUPPORTED_FEATURE_LEVEL
         peer_count = 0 if has_data else len(self.nodes)
 
         def is_ready(node: NodeProcess) -> bool:
             status = node.get("/status")
-            return bool(status["ready"] and status["feature_level"] >= level and status["alive_peers"] >= peer_count)
+            return bool(status["ready"] and status["alive_peers"] >= peer_count)
 
         for node in self.nodes.values():
             node.start()

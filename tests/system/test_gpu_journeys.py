@@ -19,7 +19,6 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.deploy.providers import local
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.support.gpu_cards import L4, RTX_4090, Card, format_card_uuid, hide_processes
 from tests.support.messages import mentions
 from tests.support.node_processes import NodeProcess, TestCluster
@@ -61,8 +60,6 @@ def start_voter(cluster: TestCluster, environment: Mapping[str, str]) -> NodePro
     cluster.nodes["v1"].start()
     voter = cluster.leader()
     wait_until(lambda: voter.get("/peers")["alive"], "the voter to join")
-    # The API refuses the autoscaler's setting until the first leader has raised the feature level.
-    wait_until(lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the feature level to rise")
     return voter
 
 

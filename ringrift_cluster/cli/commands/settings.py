@@ -11,7 +11,7 @@ import msgspec
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
-from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
+from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -256,7 +256,7 @@ def create_initial_settings(
     deleted_names: list[str] = []
     # The cluster refuses a deleted name only from the author that profiles normally use.
     author = "seed" if include_deleted else SEED_AUTHOR
-    level = wait_for_initial_feature_level(call.client)
+    level = fetch_feature_level(call.client)
     for name, value in settings_profiles.build_profile_settings(profile, level).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from time import sleep
 from typing import Annotated
 
 from executors.text.suggestions import find_similar_names, known_names_hint
@@ -11,7 +10,6 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import View
-from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import Consistency
 
 ForceConfig = Annotated[
@@ -19,7 +17,6 @@ ForceConfig = Annotated[
 ]
 #: The similarity (0 to 1) from which an unknown config is treated as a typing error.
 TYPO_SIMILARITY = 0.8
-LEVEL_POLLS, LEVEL_POLL_S = 20, 0.1
 
 
 def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bool) -> None:
@@ -57,14 +54,6 @@ def _fetch_game_config_names(client: Client) -> Sequence[str]:
         return ()  # The token may be allowed to submit but not to read.
 
 
-def wait_for_initial_feature_level(client: Client) -> int:
-    """Return the cluster's feature level, waiting up to two seconds while it is 1.
-
-    A new cluster is at level 1 until its first leader raises the level, which takes about half a second.
-    """
-    view = View(consistency=Consistency.LINEARIZABLE)
-    for _ in range(LEVEL_POLLS):
-        if (level := client.status(view).feature_level) > BASE_LEVEL:
-            break
-        sleep(LEVEL_POLL_S)
-    return level
+def fetch_feature_level(client: Client) -> int:
+    """Return the cluster's feature level, including an increase that the contacted node has yet to apply."""
+    return client.status(View(consistency=Consistency.LINEARIZABLE)).feature_level

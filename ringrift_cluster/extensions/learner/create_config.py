@@ -16,7 +16,7 @@ from executors.game_rules.trial_reports import BoardReading, TrialGames
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
+from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -206,7 +206,7 @@ def _create_openspiel_config(
     own_game: game_module.CheckedGameModule | None = None,
     accepts_other_settings: bool = False,
 ) -> tuple[CreatedGame, ConfigChanged | None]:
-    if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
+    if (level := fetch_feature_level(call.client)) < OPENSPIEL_GAMES:
         raise fail(
             f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
             "finish upgrading its nodes first.",

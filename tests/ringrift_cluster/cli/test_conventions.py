@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -13,7 +12,7 @@ import pytest
 from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import jobs
-from ringrift_cluster.cli.core import checks, context, id_prefixes, watch
+from ringrift_cluster.cli.core import context, id_prefixes, watch
 from ringrift_cluster.compat import cli_names
 from tests.ringrift_cluster.cli.calls import runner
 
@@ -118,12 +117,3 @@ def test_logs_add_stderr_without_changing_stdout(
     result = runner.invoke(app, ["logs", "w1.1", *follow], env={"RINGRIFT_API": url})
     assert (result.exit_code, result.stdout) == (0, "progress\n")
     assert ("Traceback" in result.stderr) == bool(condition)
-
-
-@pytest.mark.parametrize(("levels", "expected"), [([1, 1, 4], 4), ([1] * checks.LEVEL_POLLS, 1), ([2], 2)])
-def test_the_feature_level_of_a_new_cluster_is_awaited(
-    monkeypatch: pytest.MonkeyPatch, levels: list[int], expected: int
-) -> None:
-    monkeypatch.setattr(checks, "sleep", lambda _: None)
-    client = Mock(status=Mock(side_effect=[SimpleNamespace(feature_level=level) for level in levels]))
-    assert checks.wait_for_initial_feature_level(client) == expected

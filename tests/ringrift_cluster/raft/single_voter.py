@@ -157,6 +157,14 @@ class SingleVoter:
                 return self.raft.term
         raise AssertionError("no election was won")
 
+    def lead_created_cluster(self) -> int:
+        """Win an election, and commit the entries 2 to 4, after which a new cluster accepts commands."""
+        term = self.win_election()
+        self.acknowledge("b", 2)
+        self.acknowledge("b", 4)
+        self.take_sent(AppendEntries)
+        return term
+
     def follow_leader(self, term: int = 1, last: int = 1, commit: int = 1) -> None:
         """Receive entries 2 to `last` of `term` from leader b."""
         self.receive_from("b", AppendEntries(term, commit, 1, 0, entries(2, last, term)))

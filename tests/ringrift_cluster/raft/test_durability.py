@@ -57,9 +57,8 @@ class TestAcksAndVotesWaitForTheDisk:
 
     def test_leader_sends_appends_before_fsync_and_commits_after_it(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
+        term = voter.lead_created_cluster()
         answers = []
-        voter.acknowledge("b", 2)
         voter.node.submit([], 5.0, answers.append)
         voter.node.append()
         index = voter.node.journal.last_index

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.raft.membership_change import RECORD_LOG_IDS_DELAY_S
 from ringrift_cluster.raft.messages import AppendEntries, ForwardedResults, ForwardProposals, ForwardResult
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.raft.status import get_status_with_updated_contact_age
@@ -104,7 +103,7 @@ class TestOutcomes:
 
     def test_timed_out_proposal_has_an_unknown_outcome(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.win_election()
+        voter.lead_created_cluster()
         answers = []
         voter.node.submit([encode_add_work("w")], 0.5, answers.append)
         voter.advance_time(0.7)
@@ -120,12 +119,11 @@ class TestOutcomes:
 
     def test_proposal_overwritten_by_another_leader_is_retried(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
-        voter.acknowledge("b", 2)
+        term = voter.lead_created_cluster()
         answers = []
         voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.run_turn()
-        voter.receive_from("b", AppendEntries(term + 1, 4, 2, term, entries(3, 4, term + 1)))
+        voter.receive_from("b", AppendEntries(term + 1, 6, 4, term, entries(5, 6, term + 1)))
         assert not answers
         voter.run_turn()
         ((peer, forward),) = voter.take_sent(ForwardProposals)
@@ -134,8 +132,7 @@ class TestOutcomes:
 
     def test_proposal_that_survives_a_failover_completes(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
-        voter.acknowledge("b", 2)
+        term = voter.lead_created_cluster()
         answers = []
         voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.run_turn()
@@ -146,8 +143,7 @@ class TestOutcomes:
 
     def test_proposal_overwritten_by_reelected_leader_is_unknown_and_freed(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
-        voter.acknowledge("b", 2)
+        term = voter.lead_created_cluster()
         answers = {}
 
         def submit(name: str) -> None:
@@ -179,15 +175,15 @@ class TestOutcomes:
 
     def test_entries_without_a_quorum_are_bounded(self, tmp_path):
         voter = SingleVoter(tmp_path, limits=RaftLimits(in_flight=5))
-        voter.win_election()
+        voter.lead_created_cluster()
         for i in range(20):
             voter.node.submit([encode_add_work(f"w{i}")], 5.0, lambda outcome: None)
             voter.run_turn()
-        assert voter.node.journal.last_index == 2 + 5
+        assert voter.node.journal.last_index == 4 + 5
 
     def test_halt_completes_all_pending_proposals(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.win_election()
+        voter.lead_created_cluster()
         answers = []
         voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.run_turn()
@@ -277,8 +273,7 @@ class TestForwarding:
 
     def test_the_leader_proposes_and_answers(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.win_election()
-        voter.acknowledge("b", 2)
+        voter.lead_created_cluster()
         voter.receive_from("c", ForwardProposals([(5, [encode_add_work("w")], 1000)]))
         voter.acknowledge("b", voter.node.journal.last_index)
         ((peer, answer),) = voter.take_sent(ForwardedResults)
@@ -301,30 +296,25 @@ class TestReads:
         voter.node.reads.submit(consistency, at_least, wait_s, seen.append)
         return seen
 
-    def _commit_first_configuration(self, voter: SingleVoter) -> None:
-        voter.advance_time(RECORD_LOG_IDS_DELAY_S + 0.05)
-        voter.acknowledge("b", voter.node.journal.last_index)
-        assert voter.node.machine.state.voters.index
-
-    def test_a_linearizable_read_of_a_new_cluster_sees_its_feature_level(self, tmp_path):
+    def test_a_new_cluster_serves_nothing_before_it_has_its_feature_level(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        levels = []
         voter.win_election()
-        voter.node.reads.submit(
-            Consistency.LINEARIZABLE, 0, 0.0, lambda machine: levels.append(machine.state.cluster.feature_level)
-        )
-        local = self._read(voter, Consistency.LOCAL)
+        outcomes = []
+        voter.node.submit([encode_add_work("w")], 5.0, outcomes.append)
+        reads = self._read(voter, Consistency.LINEARIZABLE)
+        for index in (2, 3):
+            voter.acknowledge("b", index)
+            assert (voter.node.status.ready, outcomes, reads) == (False, [], [])
+        voter.acknowledge("b", 4)
+        assert voter.node.status.ready
+        assert voter.node.machine.state.cluster.initial_level == SUPPORTED_FEATURE_LEVEL
         voter.run_turn()
         voter.acknowledge("b", voter.node.journal.last_index)
-        assert isinstance(local[0], StateMachine)
-        self._commit_first_configuration(voter)
-        assert levels == [SUPPORTED_FEATURE_LEVEL]
+        assert (outcomes[0].index, reads) == (5, [voter.node.machine])
 
     def test_a_linearizable_read_waits_for_its_own_barrier(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.win_election()
-        voter.acknowledge("b", 2)
-        self._commit_first_configuration(voter)
+        voter.lead_created_cluster()
         first = self._read(voter, Consistency.LINEARIZABLE)
         second = self._read(voter, Consistency.LINEARIZABLE)
         before = voter.node.journal.last_index
@@ -337,7 +327,7 @@ class TestReads:
 
     def test_a_leader_without_a_quorum_shows_nothing_linearizable(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.win_election()
+        voter.lead_created_cluster()
         seen = self._read(voter, Consistency.LINEARIZABLE)
         voter.advance_time(6.0)
         assert isinstance(seen[0], Stale)

@@ -78,15 +78,15 @@ class TestASuccessDoesNotSetTheLeaderBack:
 
     def test_the_larger_next_index_is_kept(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
+        term = voter.lead_created_cluster()
         for _ in range(5):
             voter.node.submit([], 5.0, lambda outcome: None)
             voter.run_turn()
         node = "b"
         before = voter.raft.next_index[node]
-        voter.receive_from("b", AppendReply(term, 3, True, voter.node.journal.last_index))
+        voter.receive_from("b", AppendReply(term, 6, True, voter.node.journal.last_index))
         assert voter.raft.next_index[node] == before
-        assert voter.raft.match_index[node] == 2
+        assert voter.raft.match_index[node] == 5
 
 
 class TestARepliesTermCounts:
@@ -171,7 +171,7 @@ class TestARejectionLeadsStraightToWhatIsCertain:
 
     def test_a_voter_that_lost_acknowledged_entries_is_excluded(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        term = voter.win_election()
+        term = voter.lead_created_cluster()
         for _ in range(6):
             voter.node.submit([], 5.0, lambda outcome: None)
             voter.run_turn()

@@ -18,7 +18,6 @@ from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import SignedCommand, encode_command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done
@@ -63,8 +62,6 @@ async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()
         voter = cluster.running["a"]
-        while (await voter.read(lambda s: s.cluster.feature_level)).value < SUPPORTED_FEATURE_LEVEL:
-            await voter.propose([encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))])
         with pytest.raises(ReplicaError, match=build_mention_pattern("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
             await voter.propose([joining(1)])
         await voter.propose([joining(SUPPORTED_FEATURE_LEVEL)])

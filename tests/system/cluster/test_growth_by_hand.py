@@ -24,7 +24,7 @@ NEW_HOST = "127.0.0.2"
 def run_node(node: NodeProcess) -> Iterator[None]:
     node.start()
     try:
-        wait_until(lambda: node.get("/status")["feature_level"] > 1, f"the start of {node.name}", 120)
+        wait_until(lambda: node.get("/status")["ready"], f"the start of {node.name}", 120)
         yield
         node.terminate()
     finally:

@@ -98,7 +98,7 @@ def test_train_starts_stops_and_continues_a_project(tmp_path: Path) -> None:
 def test_a_bare_serve_stops_its_jobs_and_logs_records_to_a_file(tmp_path: Path) -> None:
     machine = Machine(tmp_path)
     with machine.run("serve") as process:
-        wait_until(lambda: machine.get("/status")["feature_level"] > 1, "the node", 120)
+        wait_until(lambda: machine.get("/status")["ready"], "the node", 120)
         cli("run", "--api", machine.url, "--detach", "--id", "long", "--", "sleep", "600")
         wait_until(lambda: machine.get("/commands/long")["job"], "the job")
         assert interrupt(process) == 0
@@ -130,7 +130,7 @@ def test_a_run_moves_to_a_gpu_and_its_printed_commands_work_afterwards(tmp_path:
 def test_a_model_command_starts_a_stopped_local_node_for_its_own_duration(tmp_path: Path) -> None:
     machine = Machine(tmp_path)
     with machine.run("serve") as process:
-        wait_until(lambda: machine.get("/status")["feature_level"] > 1, "the node", 120)
+        wait_until(lambda: machine.get("/status")["ready"], "the node", 120)
     with machine.run("models", "get", "missing") as process:
         assert process.wait(120) == EXIT_NOT_FOUND, machine.read_output()
     assert not is_node_running(tmp_path / "data")

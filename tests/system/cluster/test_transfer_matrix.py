@@ -107,7 +107,7 @@ class TransferCluster(TestCluster):
             voter.trust = self.voter.trust
             voter.start()
         self.leader()
-        wait_until(lambda: self.voter.get("/status")["feature_level"] > 1, "the feature level to be raised")
+        wait_until(lambda: self.voter.get("/status")["ready"], "the voter to be ready")
         if self.token:
             join_token = {"name": "followers", "scope": "join", "sha256": hash_secret(self._join_token)}
             self.voter.post("/tokens", join_token).raise_for_status()

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import httpx
 
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.support import s3
 from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
@@ -131,7 +130,6 @@ def open_fleet(
         cleanup.callback(cluster.stop)
         cluster.start()
         voter = cluster.voter_nodes[0]
-        wait_until(lambda: voter.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the level", SETUP_S)
         wait_until(lambda: voter.get("/status")["alive_peers"] == voters, "the voters to join", SETUP_S)
         yield Fleet(cluster, network, worker_names, cleanup)
 

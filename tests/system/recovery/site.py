@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.support.node_commands import cli
 from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
@@ -136,7 +135,6 @@ def open_site(folder: Path, role: str, cpu_slots: int) -> Iterator[Site]:
             cluster.start()
             site = Site(cluster, network, role)
             wait_until(lambda: len(site.read_table("peers")) == len(cluster.nodes), "the nodes to join", SETUP_S)
-            wait_until(lambda: site.victim.get("/status")["feature_level"] == SUPPORTED_FEATURE_LEVEL, "the level")
             site.assign_leader()
             yield site
         finally:

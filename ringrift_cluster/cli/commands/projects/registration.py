@@ -19,7 +19,7 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
 )
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
-from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
+from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
@@ -79,7 +79,7 @@ class ProjectRegistration:
         """Read the project and the cluster settings. Raises BadProject."""
         self._client = client
         self._given_python = python
-        self._level = wait_for_initial_feature_level(client)
+        self._level = fetch_feature_level(client)
         if self._level < ALL_PROJECT_SETTINGS:
             not_uploaded = ", and the project's files are not uploaded" if self._level < CODE_VERSIONS else ""
             print_text(
