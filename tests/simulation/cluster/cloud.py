@@ -19,6 +19,8 @@ from ringrift_cluster.extensions.autoscaler.provider import LaunchRequest, Provi
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.security.secret_text import hash_secret
 from ringrift_cluster.supervise import TaskReport
+from statemachine.commands import decode_command
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.replica import NoLeader, ReplicaError
 from statemachine.state import State
 from tests.simulation.cluster.batch_queue import BatchQueue, has_batch_queue
@@ -148,6 +150,9 @@ class LeaderReplica:
     async def propose(self, commands: Sequence[bytes]) -> SimpleNamespace:
         if not self.is_leader:
             raise NoLeader("the leader has failed")
+        for command in map(decode_command, commands):
+            if isinstance(command, ChangeSetting) and command.name in self._cluster.unwritable_settings:
+                raise ReplicaError("the command is invalid")
         results = self._cluster.apply_encoded(list(commands))
         if self._cluster.count_leader_proposal():
             raise NoLeader("the leader failed after the commit")

@@ -57,6 +57,8 @@ class SimulatedCluster(Fleet):
         self.result_observers: list[Callable[[str, list[tuple[Command, Result]]], None]] = []
         #: The controllers that are enabled, but never reach a decision.
         self.crashing_controllers: set[str] = set()
+        #: The settings that the autoscaler fails to change.
+        self.unwritable_settings: set[str] = set()
         #: The number of accepted commands, by class name.
         self.accepted: Counter[str] = Counter()
         #: The number of proposals after which the leader fails, or None if no failure is planned.

@@ -6,7 +6,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.sizing import GENERATION_START_SHARE
 from ringrift_cluster.controllers.training.throughput import measure_trainer
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling
+from statemachine.work.window_size import compute_window_size_in_games
 from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.findings import Rule
@@ -78,6 +81,20 @@ def outgrow_trainer_that_omits_positions(run: DirectedRun) -> None:
     # Retention follows the largest recent window, which training got before the memory was known.
     if stored_games > 2 * run.state.retention.window_multiple * MEMORY_GAMES:
         run.world.findings.report(Rule.SIZES, f"{stored_games} games are stored for a window of {MEMORY_GAMES}")
+
+
+def upgrade_with_trainer_that_omits_positions(run: DirectedRun) -> None:
+    run.start_cluster(level=PROGRAM_LIMITS - 1)
+    run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED, MEMORY_GAMES)
+    _add_config(run, window_games=200, window_growth_percent=100, steps_per_thousand_games=1_000)
+    run.wait_for_models(1)
+    run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    run.wait_for_models(13)
+    stored_games = sum(run.state.artifacts[digest].counts["games"] for digest in run.list_files("games"))
+    totals = run.state.totals[SOLO_CONFIG]
+    window_games = compute_window_size_in_games(run.state.configs()[SOLO_CONFIG].training, totals.champion_game_count)
+    if stored_games < min(totals.games, run.state.retention.window_multiple * window_games):
+        run.world.findings.report(Rule.SIZES, f"after an upgrade, {stored_games} of {totals.games} games are stored")
 
 
 def add_fast_machine_to_slow_fleet(run: DirectedRun) -> None:

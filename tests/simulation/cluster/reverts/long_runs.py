@@ -12,10 +12,11 @@ from statemachine.accounting.durations import estimate_duration
 from statemachine.accounting.job_sizes import count_regular_job_games
 from statemachine.jobs.timings import MAX_TRAINING_START_MS
 from statemachine.query_results import Reason
+from statemachine.replica import ReplicaError
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.window_size import compute_window_size_in_games
-from tests.simulation.cluster.directed import learning, pacing, search_depth, sizes
+from tests.simulation.cluster.directed import budgets, learning, pacing, search_depth, sizes
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
@@ -104,6 +105,16 @@ REVERTS = {
                 state.retention.window_multiple * compute_window_size_in_games(config.training, totals.games)
             )
         },
+    ),
+    "upgrade-lowers-retention": Revert(
+        Rule.SIZES,
+        sizes.upgrade_with_trainer_that_omits_positions,
+        {"statemachine.work.window_size.PROGRAM_LIMITS": 0},
+    ),
+    "unsaved-records-block-terminations": Revert(
+        Rule.SPENDING,
+        budgets.exhaust_budget_without_saving_records,
+        {"ringrift_cluster.extensions.autoscaler.state_writer.TRANSIENT_ERRORS": (ReplicaError,)},
     ),
     "deeper-search-rents-machines": Revert(
         Rule.SPENDING,
