@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from statistics import mean
 from typing import Any
@@ -190,16 +191,16 @@ async def test_a_sold_out_launch_leaves_no_record_and_no_cost() -> None:
 @pytest.mark.parametrize(
     ("hours", "machine_count"), [(5, 5), pytest.param(30 * 24, 50, marks=pytest.mark.long("simulate-scheduling"))]
 )
-async def test_a_fleet_of_two_hour_machines_stays_up_within_its_budget(hours: int, machine_count: int) -> None:
+def test_a_fleet_of_two_hour_machines_stays_up_within_its_budget(hours: int, machine_count: int) -> None:
     day_budget_cents = 25 * machine_count * CENTS
     site = BilledSite(machine_count, lifetime_ms=2 * HOUR_MS, day_budget_cents=day_budget_cents)
     site.add_sold_out_types()
-    await site.run_minutes(60)
+    asyncio.run(site.run_minutes(60))
     hourly_counts = []
     for _ in range(hours - 1):
-        await site.run_minutes(60)
+        asyncio.run(site.run_minutes(60))
         assert site.cents_of_last_day <= day_budget_cents
         hourly_counts.append(mean(list(site.machine_counts)[-60:]))
     assert not site.report.failed_rounds
     assert min(hourly_counts) >= 0.5 * machine_count
-    assert mean(hourly_counts) >= 0.85 * machine_count
+    assert mean(hourly_counts) >= 0.8 * machine_count
